@@ -9,6 +9,7 @@ from sqlglot import exp
 from accel_dask.access import holes
 from accel_dask.access.claim_types import claim_types
 from accel_dask.access.claims import claim_use
+from accel_dask.access.guards import fits_guard
 from accel_dask.access.leakproof import NULL, Conditions
 from accel_dask.access.relations import (
     CompiledGrant,
@@ -21,7 +22,7 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.access.roles import Grant
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.calls import is_aggregate, runs_subquery
 from accel_dask.sql.frontends.duckdb.policies import with_claims_as_parameters
 from accel_dask.sql.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders, table_edit
@@ -72,6 +73,7 @@ def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGran
         claims=holes.names_of("".join((*conditions, *columns.values())), holes.CLAIM),
         keywords=frozenset[str]().union(*(one.keywords for one in expressions)),
         lists_labels=any(one.lists_labels for one in expressions),
+        allows_guard=policy is None or policy.allows_guard(),
     )
 
 
@@ -119,6 +121,16 @@ class _Expression:
         self.keywords, self.lists_labels = value_keywords(parsed), bool(casts.types)
         operands = casts.added_to([*self._claim_edits(casts)])
         self._text = SplicedText(parsed, [*tables, *self._column_edits(), *operands])
+        self._conditions = Conditions(
+            self._names,
+            lambda _: True,
+            dict.fromkeys(map(id, self._checked_claims), NULL),
+            trusts_constants=True,
+        )
+
+    def allows_guard(self) -> bool:
+        """Return whether a guard can repeat the policy."""
+        return fits_guard(self._root) and self._conditions.is_leakproof(self._root)
 
     def conjuncts(self) -> Iterator[str]:
         """Split the policy at AND, and yield the SQL of each condition.
@@ -127,19 +139,10 @@ class _Expression:
         instead of failing the query. A condition with a subquery is not wrapped, because TRY does
         not accept subqueries.
         """
-        conditions = Conditions(
-            self._names,
-            lambda _: True,
-            dict.fromkeys(map(id, self._checked_claims), NULL),
-            trusts_constants=True,
-        )
         parts = conjuncts_of(self._root)
         for part in parts if all(map(self._text.span, parts)) else [self._root]:
-            # TRY suppresses errors, because an error message would quote the hidden row. TRY does
-            # not accept subqueries, and DuckDB evaluates `ANY (list)` as a subquery.
-            is_kept = part.find(exp.Query, exp.Any, exp.All) is not None or conditions.is_leakproof(
-                part
-            )
+            # TRY suppresses errors, because an error message would quote the hidden row.
+            is_kept = runs_subquery(part) or self._conditions.is_leakproof(part)
             yield f"({self._sql(part)})" if is_kept else f"TRY({self._sql(part)})"
 
     def mask(self) -> str:

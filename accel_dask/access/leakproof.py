@@ -197,17 +197,22 @@ class Conditions:
         self._trusts_constants = trusts_constants
         self._on_groups: dict[int, bool] = {}
 
-    def are_all_leakproof(self, query: exp.Expr | None = None) -> bool:
+    def are_all_leakproof(
+        self, query: exp.Expr | None = None, except_for: exp.Expr | None = None
+    ) -> bool:
         """Return whether every expression that could run before a filter is leakproof.
 
-        If `query` is given, only the expressions inside that subquery are checked.
+        If `query` is given, only the expressions inside that subquery are checked. The
+        condition of the WHERE clause `except_for` is not checked, but its subqueries are.
 
         Select lists, grouping keys and sort keys are not checked, because they normally run after
         the filters. Such an expression can run earlier if a condition refers to it. In that case,
         the condition itself does not count as leakproof, so the result is False anyway.
         """
         inside = self._names.parsed.nodes if query is None else query.walk()
-        nodes = (node for node in inside if type(node) not in _ALWAYS_ALLOWED)
+        nodes = (
+            node for node in inside if type(node) not in _ALWAYS_ALLOWED and node is not except_for
+        )
         return self._bindings.is_complete and all(map(self._allows, nodes))
 
     def _allows(self, node: exp.Expr) -> bool:  # noqa: PLR0911

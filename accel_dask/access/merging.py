@@ -52,6 +52,11 @@ class Table:
             not self.changed_names and tuple(unchanged) == selection.names
         )
 
+    def aliased(self, sql: str) -> str:
+        """Return SQL from `selection` with the table's alias filled in."""
+        alias = identifier(self.reference.node.alias_or_name)
+        return holes.composed(sql, holes.ALIAS, lambda _: alias)
+
     def value_edit(self, column: exp.Expr, text: SplicedText) -> Edit | None:
         """Return the edit that replaces `column` with the SQL that computes its value.
 
@@ -94,7 +99,6 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
     select, selection = table.select, table.selection
     if select is None or where_offset(select, text) is None:
         return None
-    alias = table.reference.node.alias_or_name
     if _may_capture(table, select) or (selection.is_join and not _is_alone(table, select)):
         return None
     values = [] if table.has_source_columns else _values(table, select, text)
@@ -104,9 +108,6 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
     if table.relation.grants and _has_stray_name(table, [edit for _, edit in values], text):
         return None
 
-    def aliased(sql: str) -> str:
-        return holes.composed(sql, holes.ALIAS, lambda _: identifier(alias))
-
     source = table_edit(table.reference, selection.source)
     if selection.is_join:
         span = text.span(select.args["from_"])
@@ -114,7 +115,7 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
         source = Edit(start=table.reference.start, end=span[1], replacement=selection.source)
     edits, renaming = [source], list[Edit]()
     for column, edit in values:
-        sql, is_item = aliased(edit.replacement), column.parent is select
+        sql, is_item = table.aliased(edit.replacement), column.parent is select
         if is_item:
             sql = Sql(
                 "{} AS {}", sql, identifier(SelectScope(select, table.names).spelling_of(column))
@@ -122,7 +123,7 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
         (edits if is_item else renaming).append(
             Edit(start=edit.start, end=edit.end, replacement=sql)
         )
-    return Merge(tuple(edits), tuple(renaming), tuple(map(aliased, selection.conditions)))
+    return Merge(tuple(edits), tuple(renaming), tuple(map(table.aliased, selection.conditions)))
 
 
 def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> bool:

@@ -65,6 +65,15 @@ def column_value(name: str) -> str:
     return f"{ALIAS}.{quoted(name)}"
 
 
+def guard_value(name: str) -> str:
+    """Return the SQL with which a guard reads the source's column `name`.
+
+    DuckDB has no statistics for the result of TRY. It could otherwise conclude from another
+    condition that the policy holds, and remove the policy from the guard.
+    """
+    return f"TRY({column_value(name)})"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompiledGrant:
     """A grant whose SQL has placeholders (see `holes`) for the table's columns and for claims."""
@@ -89,6 +98,8 @@ class CompiledGrant:
     keywords: frozenset[str]
     lists_labels: bool
     """See `Relation.keywords` and `Relation.lists_labels`."""
+    allows_guard: bool
+    """Whether a guard can repeat the policy."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -121,6 +132,8 @@ class Relation:
     """The result of `value_keywords` for the view and the grants."""
     lists_labels: bool = False
     """Whether the SQL of the view or of a grant depends on the labels of an ENUM column."""
+    guard_base: Selection | None = None
+    """`base` with `guard_value` for each column, or None if no guard is possible."""
 
     @property
     def is_plain(self) -> bool:
@@ -186,6 +199,7 @@ class Relation:
             cast=frozenset(cast),
             keywords=self.keywords.union(*(grant.keywords for grant in grants)),
             lists_labels=self.lists_labels or any(grant.lists_labels for grant in grants),
+            guard_base=self.guard_base if all(grant.allows_guard for grant in grants) else None,
         )
 
     def selection(self, missing_claims: Set[str]) -> Selection:
@@ -194,6 +208,12 @@ class Relation:
         A grant includes no rows if it needs one of `missing_claims`.
         """
         return self._selection(missing_claims) if missing_claims else self._with_all_claims
+
+    def guard_conditions(self, missing_claims: Set[str]) -> tuple[str, ...] | None:
+        """Return the conditions of `selection` for a guard, or None if it cannot repeat them."""
+        if self.guard_base is None:
+            return None
+        return replace(self, base=self.guard_base).selection(missing_claims).conditions
 
     @cached_property
     def _with_all_claims(self) -> Selection:
@@ -257,11 +277,13 @@ def dataset_relation(dataset: DatasetId, columns: tuple[Column, ...]) -> Relatio
     everything = Selection.of_all(
         Sql("{}.{}", *map(identifier, (dataset.tenant, dataset.name))), columns
     )
+    guard_values = {folded(column.name): guard_value(column.name) for column in columns}
     return Relation(
         id=dataset,
         columns=columns,
         base=everything,
         unmerged=everything,
+        guard_base=replace(everything, values=guard_values),
         safe=frozenset(everything.values),
         datasets=frozenset([dataset.name]),
     )

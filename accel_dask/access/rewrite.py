@@ -8,8 +8,9 @@ Each table name is replaced in one of three ways. The first that applies is used
 3. If the table has hidden rows and the statement is not leakproof, the subquery ends in `OFFSET 0`.
    DuckDB moves nothing across this *barrier*, so the user's expressions see only visible rows.
 
-If the table is in a leakproof subquery that aggregates, that subquery gets the barrier instead. The
-table can then be merged into it, and read a rollup.
+Two other kinds of barrier let the table be merged, and read a rollup. If only conditions on the
+table in its own WHERE clause can fail, they get a guard; see `guards`. If the table is in a
+leakproof subquery that aggregates, that subquery ends in `OFFSET 0`.
 
 The casts that keep the order of ENUM values are added here too, because the planner would also see
 the ENUM types of hidden columns.
@@ -26,6 +27,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.access import holes
+from accel_dask.access.guards import Guard, guard_of
 from accel_dask.access.leakproof import Assumption, Conditions, Constant
 from accel_dask.access.merging import Table, merge
 from accel_dask.access.relations import Relation, column_value, names_of
@@ -133,6 +135,7 @@ def rewrite(
     parameters: Sequence[Constant | None] = (),
     *,
     checks_columns: bool = False,
+    has_long_list: bool = False,
 ) -> Rewritten:
     """Return the statement `parsed` with its views expanded and its grants applied.
 
@@ -143,6 +146,7 @@ def rewrite(
         parameters: What is known about the value of each parameter.
         checks_columns: Whether to reject an unknown or hidden column now; see `check_columns`.
             Otherwise DuckDB rejects it in the rewritten statement.
+        has_long_list: Whether a literal or claim rules out a guard; see `values_fit_guard`.
 
     Raises:
         InvalidQuery: If an ENUM is compared with an unsuitable value; see `enum_casts`.
@@ -152,7 +156,7 @@ def rewrite(
     names = names_of(parsed, relations)
     if checks_columns:
         check_columns(names)
-    return _Rewriter(names, relations, missing_claims, parameters).rewritten()
+    return _Rewriter(names, relations, missing_claims, parameters).rewritten(has_long_list)
 
 
 def _is_safe(names: Names, relations: Mapping[int, Relation], place: Place) -> bool:
@@ -170,6 +174,7 @@ class _Rewriter:
     ) -> None:
         self._parsed = parsed = names.parsed
         self._names = names
+        self._missing_claims = missing_claims
         self._tables = [
             Table(reference, relation, relation.selection(missing_claims), self._names)
             for reference, relation in zip(parsed.tables, relations, strict=True)
@@ -190,15 +195,16 @@ class _Rewriter:
         operands = self._casts.added_to([*numbered_marks(parsed), *self._literals])
         self._text = SplicedText(parsed, [*parsed.edits, *operands])
 
-    def rewritten(self) -> Rewritten:
+    def rewritten(self, has_long_list: bool) -> Rewritten:
         hides_rows = any(table.relation.hides_rows for table in self._tables)
         is_leakproof = not hides_rows or self._conditions.are_all_leakproof()
+        guard = None if is_leakproof or has_long_list else self._guard()
         edits: list[Edit] = []
         renaming: list[Edit] = []
         conditions: dict[int, list[str]] = defaultdict(list)
-        has_barrier, is_merged, barriers = False, True, set[int]()
+        has_barrier, is_merged, barriers = guard is not None, True, set[int]()
         for table in self._tables:
-            needs_barrier = table.relation.hides_rows
+            needs_barrier = table.relation.hides_rows and guard is None
             if needs_barrier and self._has_safe_aggregates(table.relation):
                 end = None if is_leakproof else self._end_of_leakproof_subquery(table)
                 needs_barrier = not is_leakproof and end is None
@@ -215,12 +221,14 @@ class _Rewriter:
         if self._tables:
             renaming += self._names.own_prefixes(self._text, self._tables[0].relation.id.tenant)
         changes = [*renaming, *self._casts.added_to()]
-        edits += (*renaming, *name_preserving_edits(self._parsed, changes))
+        edits = [*self._text.edits, *edits, *renaming]
+        edits += name_preserving_edits(self._parsed, changes)
+        edits = guard.added_to(SplicedText(self._parsed, edits)) if guard else edits
         for select in self._parsed.find_all(exp.Select):
             edits += where_edits(select, conditions.get(id(select), ()), self._text)
         edits += (Edit(start=end, end=end, replacement=" OFFSET 0") for end in barriers)
         has_barrier |= bool(barriers)
-        with_holes, literals = [*self._text.edits, *edits], set(map(id, self._literals))
+        with_holes, literals = edits, set(map(id, self._literals))
         sql = plain(SplicedText(self._parsed, with_holes).all())
         edits = [one for one in with_holes if id(one) not in literals]
         parts = SplicedText(self._parsed, edits).all()
@@ -232,6 +240,10 @@ class _Rewriter:
         return Rewritten(
             sql, has_barrier, fixed, assumptions, lists_labels, parts, filters, with_holes
         )
+
+    def _guard(self) -> Guard | None:
+        guard = guard_of(self._tables, self._conditions, self._missing_claims)
+        return guard if guard and merge(guard.table, self._text) else None
 
     def _filters(self, edits: Sequence[Edit]) -> Iterator[tuple[int, int]]:
         """Yield `Rewritten.filters` of a statement into which `edits` merge all definitions.

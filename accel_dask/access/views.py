@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from sqlglot import exp
 
 from accel_dask.access.grants import Lookup
+from accel_dask.access.guards import fits_guard
+from accel_dask.access.leakproof import Conditions
 from accel_dask.access.relations import (
     Relation,
     Selection,
     column_value,
     dataset_relation,
+    guard_value,
     names_of,
     parse_definition,
     value_keywords,
@@ -78,17 +81,27 @@ def compile_view(
         for at, (name, kind) in enumerate(described)
     )
     unmerged = Selection.of_all(Sql("({})", concatenated(sql)), columns)
+    base = _selection(names, columns)
+    allows_guard = base is not None and not base.is_join and _allows_guard(names)
     return Relation(
         id=DatasetId(view.tenant, view.name),
         columns=columns,
-        base=_selection(names, columns) or unmerged,
+        base=base or unmerged,
         unmerged=unmerged,
         safe=frozenset(folded(column.name) for at, column in enumerate(columns) if at in copied),
         datasets=frozenset(read),
         is_view=True,
         keywords=value_keywords(expanded),
         lists_labels=rewritten.lists_labels,
+        guard_base=_selection(names, columns, guard_value) if allows_guard else None,
     )
+
+
+def _allows_guard(names: Names) -> bool:
+    """Return whether a guard can repeat the WHERE clause of a view."""
+    where = names.parsed.tree.args.get("where")
+    conditions = Conditions(names, lambda _: True, {}, trusts_constants=True)
+    return where is None or (fits_guard(where) and conditions.is_leakproof(where.this))
 
 
 def _check_outer_columns(names: Names) -> None:
@@ -115,8 +128,10 @@ def _copied_columns(names: Names) -> Iterator[tuple[int, Column]]:
             yield at, names.at(place)[1]
 
 
-def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
-    """Return the clauses of a view's SELECT.
+def _selection(
+    names: Names, columns: Sequence[Column], read: Callable[[str], str] = column_value
+) -> Selection | None:
+    """Return the clauses of a view's SELECT. `read` returns the SQL of a column of its only table.
 
     Return None if the view does anything other than join, filter and project.
     """
@@ -127,7 +142,7 @@ def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
 
     def value_of(source: Source, name: str) -> str:
         spelling = source.columns[name].spelling
-        return f"{quoted(source.name)}.{quoted(spelling)}" if joins else column_value(spelling)
+        return f"{quoted(source.name)}.{quoted(spelling)}" if joins else read(spelling)
 
     found = projection_of(select, names, value_of)
     if found is None or len(found.values) != len(columns) or len(scope.scans) < len(scope.sources):

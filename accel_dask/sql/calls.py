@@ -145,3 +145,9 @@ def calls_in(part: exp.Expr) -> list[exp.Expr]:
 def is_simple_in_filter(node: exp.Expr) -> bool:
     """Return whether `node` can be part of a filter that is compiled apart from its statement."""
     return type(node) in _SIMPLE or called(node) in _COLLATING
+
+
+def runs_subquery(node: exp.Expr) -> bool:
+    """Return whether DuckDB evaluates a part of `node` as a subquery, as it does `ANY (list)`."""
+    kinds = (exp.Query, exp.Values, exp.Any, exp.All)
+    return any(isinstance(one, kinds) or called(one) in {"all", "some"} for one in node.walk())

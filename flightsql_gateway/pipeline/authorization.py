@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from accel_dask.access.claims import claim_name, claim_sql
+from accel_dask.access.guards import values_fit_guard
 from accel_dask.access.leakproof import NULL, PARAMETERS, Constant, literal_classes
 from accel_dask.access.relations import Relation
 from accel_dask.access.rewrite import Rewritten, rewrite
@@ -88,6 +89,7 @@ class _Inputs(NamedTuple):
     literal_classes: Sequence[object]
     parameters: tuple[Constant | None, ...] = ()
     missing_claims: frozenset[str] = frozenset()
+    has_long_list: bool = False
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -358,15 +360,29 @@ class AuthorizationStage:
 
         def rewrite_anew() -> Rewritten:
             parsed = statement.parsed(schema.tenant, quota)
-            return rewrite(parsed, tables.relations, missing, parameters, checks_columns=True)
+            return rewrite(
+                parsed,
+                tables.relations,
+                missing,
+                parameters,
+                checks_columns=True,
+                has_long_list=inputs.has_long_list,
+            )
 
-        rewritten = cache.get(Rewritten, inputs, fingerprint)
-        if rewritten is None or not all(one.holds(values) for one in rewritten.assumptions):
-            with compile_lock:
-                rewritten = rewrite_anew()
-            _store(cache, rewritten, inputs, statement)
-            if not missing:
-                tiles.add(statement.parsed(schema.tenant, quota), tables, rewritten)
+        def cached_rewrite() -> Rewritten:
+            found = cache.get(Rewritten, inputs, fingerprint)
+            if found is None or not all(one.holds(values) for one in found.assumptions):
+                with compile_lock:
+                    found = rewrite_anew()
+                _store(cache, found, inputs, statement)
+                if not missing:
+                    tiles.add(statement.parsed(schema.tenant, quota), tables, found)
+            return found
+
+        rewritten = cached_rewrite()
+        if rewritten.has_barrier and not values_fit_guard([*values, *claims.values()]):
+            inputs = inputs._replace(has_long_list=True)
+            rewritten = cached_rewrite()
         return rewritten, Statement(
             rewritten.filled(values, claims),
             lambda: (rewritten if rewritten.parts else rewrite_anew()).composed(values, claims),

@@ -106,6 +106,9 @@ CASES = {
         rows(EU),
     ),
     "failing policy": Case((on_orders(where="code::INTEGER >= 0"),), rows("code <> 'hidden'")),
+    "quantifiers": Case(
+        (on_orders(where="id <> ALL ([1]) AND id < SOME ([9])"),), rows("id <> 1 AND id < 9")
+    ),
     "clear in some rows": Case(
         (on_orders(where=EU), on_orders(masks=NO_EMAIL)),
         f"""SELECT * REPLACE (if({EU}, "Email", NULL) AS "Email") FROM orders""",
@@ -156,6 +159,13 @@ STATEMENTS = [
     "SELECT id FROM t QUALIFY row_number() OVER (PARTITION BY customer ORDER BY id) = 1",
     "SELECT count(*) FROM t WHERE id < 30 AND code::INTEGER > 2",
     "SELECT count(*) FROM (SELECT code::INTEGER AS n FROM t) WHERE n > 2",
+    "SELECT id FROM t WHERE code <> 'hidden' AND code::INTEGER > 2",
+    "SELECT id FROM t WHERE code ~ '[0-9]' AND id > 3 AND (code::INTEGER > 2 OR id = 9)",
+    "SELECT id FROM t WHERE code ~ 'h.*' OR code::INTEGER > 2",
+    "SELECT id FROM t WHERE(amount)AND(email || kind LIKE '%a')AND email > 'user2'",
+    "SELECT id FROM t WHERE kind::ENUM('a', 'b') < 'b' AND id + 1 > 2",
+    "SELECT (SELECT count(*) FROM acme.t WHERE acme.t.id % 2 = 0)",
+    "SELECT id, name FROM t, customers c WHERE c.customer = t.customer AND id % 2 = 0",
     "SELECT count(*) FROM t USING SAMPLE 3 ROWS",
     "SELECT column_name, min, max, count FROM (SUMMARIZE t) WHERE column_name IN ('id', 'Email')",
     "PIVOT (SELECT region, id FROM t) ON region IN ('EU', 'US') USING count(id)",
@@ -220,6 +230,10 @@ def rewritten(sql: str, schema: Schema, principal: Principal = ANN, **more: Any)
     uses = {use for relation in relations for use in relation.claims}
     claims = {use: value for use in uses if (value := claim_sql(use, principal))}
     return rewrite(parsed, relations, uses - claims.keys(), **more).filled((), claims)
+
+
+def has_barrier(sql: str) -> bool:
+    return "OFFSET 0" in sql or "IS NOT TRUE THEN false WHEN" in sql
 
 
 def outcome(database: duckdb.DuckDBPyConnection, sql: str) -> object:
@@ -476,7 +490,7 @@ MAY_FAIL = [
 def test_barrier_is_used_exactly_if_a_condition_may_fail(condition: str) -> None:
     statement, schema = f"SELECT 1 FROM orders WHERE {condition}", schema_for(on_orders(where=EU))
     sql = rewritten(statement, schema, parameters=[PARAMETERS["number"]])
-    assert ("OFFSET 0" in sql) is (condition in MAY_FAIL)
+    assert has_barrier(sql) is (condition in MAY_FAIL)
 
 
 @pytest.mark.parametrize(
@@ -493,7 +507,7 @@ def test_barrier_is_used_exactly_if_a_condition_may_fail(condition: str) -> None
 )
 def test_barrier_is_used_if_a_failing_expression_could_be_moved(statement: str) -> None:
     schema = schema_for(on_orders(where=EU), Grant(table="renamed"))
-    assert "OFFSET 0" in rewritten(statement, schema)
+    assert has_barrier(rewritten(statement, schema))
 
 
 @pytest.mark.parametrize(
@@ -519,7 +533,7 @@ def test_deep_or_repetitive_condition_is_classified() -> None:
     assert "OFFSET 0" in rewritten(deep, schema)
     doubled = ", ".join(f"a{n} + a{n} AS a{n + 1}" for n in range(60))
     statement = f"SELECT count(*) AS a0, {doubled} FROM orders HAVING a60 > 0"
-    assert "OFFSET 0" not in rewritten(statement, schema)
+    assert not has_barrier(rewritten(statement, schema))
 
 
 @pytest.mark.parametrize(
@@ -542,13 +556,15 @@ def test_tokens_alone_prevent_a_merge_that_exposes_a_masked_column(
 
 def test_clock_keyword_cannot_name_a_hidden_column_below_the_barrier() -> None:
     statement = "SELECT 1 FROM orders WHERE day < current_date - 1 AND code::INTEGER = 1"
-    below = rewritten(statement, schema_for(on_orders(where=EU))).split("OFFSET 0")[0]
+    below = rewritten(statement, schema_for(on_orders(where=EU)), has_long_list=True)
+    below = below[: below.index("OFFSET 0")]
     assert "today() - 1" in below
 
 
 def test_leakproof_conditions_are_copied_below_the_barrier() -> None:
     statement = "SELECT 1 FROM orders WHERE id < 9 AND code::INTEGER = 1"
-    below = rewritten(statement, schema_for(on_orders(where=EU))).split("OFFSET 0")[0]
+    below = rewritten(statement, schema_for(on_orders(where=EU)), has_long_list=True)
+    below = below[: below.index("OFFSET 0")]
     assert below.endswith("""= 'EU') AND (policy_source."id" < 9) """)
 
 

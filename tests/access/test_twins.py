@@ -82,6 +82,7 @@ REWRITES = {
     "distribute/set_orders: the order of a union": r"UNION ALL .* ORDER BY 1$",
     "frontends/duckdb/implicit_names: preserved column names": r'AS "(count|max|sum|min)\(',
     "access: a merged policy": r"WHERE +\(\"t\"\.\"clinic\" = 1\)",
+    "access: a guard": r"IS NOT TRUE THEN false WHEN",
     "access: a barrier": r"OFFSET 0\)",
 }
 """A pattern that shows in a plan that a rewrite was applied, by "module: description"."""

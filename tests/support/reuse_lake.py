@@ -31,7 +31,8 @@ SELECT {part} AS part, TIMESTAMP '{first}' + to_microseconds(i * {step}) AS ts,
     nullif(hash(i, i, {salt}) % 7, 0)::INT AS quantity,
     nullif(hash(i, {salt}, 1) % 500, 7)::INT AS customer,
     '{{"kind": ' || ['"view"', '"buy"', 'null'][1 + (hash(i, {salt}, 2) % 3)::INT] || '}}'
-        AS payload
+        AS payload,
+    ts + to_minutes(nullif(hash(i, {salt}, 3) % 5000, 0)::INT) AS shipped
 FROM range({rows}) t(i)
 """
 _STORES: Final = """
@@ -48,7 +49,7 @@ FROM range(120) t(i)
 GRANTS: Final = {
     "sales": Grant(
         table="sales",
-        columns=("ts", "store", "channel", "price", "quantity", "customer", "payload"),
+        columns=("ts", "store", "channel", "price", "quantity", "customer", "payload", "shipped"),
         where="channel <> 'c3'",
         masks=(Mask(column="channel", expression="upper(channel)"),),
     ),
@@ -213,6 +214,8 @@ KINDS: Final = {
         "WHERE {when} GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 2"
     ),
     "outer attribute": _TILES[7],
+    "duration": "SELECT avg(date_diff('minute', ts, shipped)) AS wait FROM sales WHERE {when}",
+    "guarded filter": "SELECT count(*) AS n FROM sales WHERE {when} AND quantity % 2 = 1",
     "subquery": (
         "SELECT max(total) AS best FROM (SELECT date_trunc('day', ts), sum(price) AS total "
         "FROM sales WHERE {when} GROUP BY 1)"
@@ -227,7 +230,7 @@ _PAGE: Final = (
 PAGE_ROLLUPS: Final = tuple(
     parse_rollup(f"{name}: date_trunc('day', ts), channel, {rest}")
     for name, rest in {
-        "kinds": "payload->>'kind'; count(*)",
+        "kinds": "payload->>'kind'; count(*), avg(date_diff('minute', ts, shipped))",
         "customers": "; bitstring_agg(customer, 0, 499)",
         "quantities": "quantity; count(*)",
         "regions": "stores[store = store].region; sum(price)",
@@ -235,6 +238,8 @@ PAGE_ROLLUPS: Final = tuple(
 )
 ROLLUP_OF: Final = {
     "expression": "kinds",
+    "duration": "kinds",
+    "guarded filter": "quantities",
     "distinct": "customers",
     "percentile": "quantities",
     "attribute": "regions",
@@ -260,6 +265,7 @@ def favorites(rng: random.Random) -> list[Tile]:
         *(Tile("SELECT max(store) + ? AS x FROM sales", parameters=(n,)) for n in (1, 1.0)),
         *(Tile(_TILES[0].format(when=f"part = 0 AND store = {store}")) for store in (1, 2)),
         Tile(_TILES[1].format(when="ts >= current_date - 25")),
+        Tile(_TILES[1].format(when="ts >= (SELECT min(day) + 2 FROM days WHERE period = 0)")),
         Tile(NO_SHARD),
         Tile(BY_CALENDAR.format(when="period = 0")),
     ]

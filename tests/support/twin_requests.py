@@ -132,6 +132,7 @@ _GRAMMAR: Final = {
         dpm fee * 4 > {count}
         dpm day < current_date - INTERVAL '400' DAY
         dp  CAST(code AS INTEGER) > 3
+        dp  CAST(code AS INTEGER) BETWEEN 1 AND 21
     """,
     "period": """
         dpm day {operator} {date}

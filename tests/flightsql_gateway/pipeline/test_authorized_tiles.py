@@ -113,7 +113,7 @@ def test_computed_constant_is_checked_at_its_new_position(
 ) -> None:
     def has_barrier(filters: str, day: int) -> bool:
         sql = f"SELECT max(id) FROM sales WHERE {filters} AND sold < make_date(2024, 2, {day})"
-        return "OFFSET 0" in str(authorized(gateways[0], sql, USERS[0][0]))
+        return "CASE WHEN" in str(authorized(gateways[0], sql, USERS[0][0]))
 
     assert not has_barrier("store = 1", 1)
     assert has_barrier("store = 1 AND store = 2024 AND store = 2 AND store = 1", 31)
