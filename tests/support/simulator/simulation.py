@@ -190,6 +190,8 @@ class Simulation:
                 left = next(unfinished(self.view, [g.table for g in self.gateways]), "")
                 if not left:
                     return
+                for host in self.hosts.values():  # A real host also reconciles periodically.
+                    host.wake()
         raise InvariantViolated(f"not at rest after {seconds:g} s: {left}")
 
     def _lose_for_a_while(self, hosts: list[str]) -> None:
