@@ -134,9 +134,10 @@ def test_buckets_are_whole_again_after_a_storm(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.chaos) for seed in range(1, 10))]
+    "seed", [0, 9, *(pytest.param(seed, marks=pytest.mark.chaos) for seed in range(1, 9))]
 )
 def test_buckets_stay_whole_while_they_move(seed: int) -> None:
+    """With seed 9, an epoch switches just before a move ends, and one gateway lags behind."""
     simulation = with_keys(seed)
 
     def check_buckets(*_: object) -> None:

@@ -25,9 +25,9 @@ from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.model.member import Gateway
 from accel_dask.model.moves import draining_hosts, spread_of, targets_in, without_replicas
-from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState
+from accel_dask.model.serving.executor import Attachment, ExecutorPlan, ExecutorState
 from accel_dask.model.serving.move import Move, MoveCause, MoveState
-from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.placement import Placement, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
 from accel_dask.scheduler_plugin.epochs.retention import retire_retained
@@ -38,6 +38,7 @@ from accel_dask.scheduler_plugin.round import (
     attachments_of,
     executor_of,
     host_is_same,
+    is_up,
     plan_serving,
     replica_failure,
 )
@@ -213,9 +214,7 @@ def _hand_over(
             return None
         return _set_state(round_, move, MoveState.SWITCHING, "are served by their new hosts")
     if move.state is MoveState.SWITCHING:
-        entry = view.get(move.path)
-        assert entry is not None
-        if any(g.revision_for(move.tenant) < entry.mod_revision for g in view.records(Gateway)):
+        if not _is_routed_to_targets(view, move, parts):
             return None
         old = view.plans_on(move.source, move.tenant)
         for plans in successors:
@@ -223,6 +222,26 @@ def _hand_over(
                 is_late = is_overdue(round_, move.path, plans)
                 return _cancel(round_, move, parts, failure, failure=failure) if is_late else None
     return _drop(round_, move, parts, "every gateway routes to the new hosts")
+
+
+def _is_routed_to_targets(view: ClusterView, move: Move, parts: Sequence[_Part]) -> bool:
+    """Return whether every gateway knows the move, and finds each bucket on one new executor.
+
+    An executor that starts during a publish attaches only the new epoch of that dataset. It cannot
+    run colocated joins until that epoch serves, and the gateways have switched to it.
+    """
+    awaited, needed = [move.path], defaultdict[WorkerId, set[Attachment]](set)
+    for part in parts:
+        if part.epoch.distribution and part.epoch.state is EpochState.READY:
+            for shard_id, target in part.targets.items():
+                needed[target] |= attachments_of(part.epoch, [shard_id])
+        if part.epoch.distribution:
+            awaited.append(serving_path(part.epoch.dataset_id))
+    revision = max(entry.mod_revision for entry in map(view.get, awaited) if entry)
+    return all(g.revision_for(move.tenant) >= revision for g in view.records(Gateway)) and all(
+        any(files <= one.attached and is_up(view, one) for one in view.plans_on(host, move.tenant))
+        for host, files in needed.items()
+    )
 
 
 def _differences(view: ClusterView, move: Move, parts: Sequence[_Part]) -> Iterator[str]:
