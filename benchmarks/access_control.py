@@ -62,7 +62,8 @@ QUERIES: Final = {
     "rollup": "SELECT product, sum(amount) FROM sales WHERE {policy}customer > {} GROUP BY 1",
     "scan": "SELECT product, max(amount) FROM sales WHERE {policy}id > {} GROUP BY 1",
     "rollup with a barrier": (
-        "SELECT product, sum(amount) FROM sales WHERE {policy}customer + 1 > {} GROUP BY 1"
+        "SELECT product, sum(amount) FROM sales "
+        "WHERE {policy}customer <> {} AND product % 2 = 0 GROUP BY 1"
     ),
     "scan with a barrier": (
         "SELECT product, max(amount) FROM sales WHERE {policy}id + 1 > {} GROUP BY 1"
