@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 import weakref
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -50,7 +50,7 @@ class Observations:
         self.log: Callable[[Principal, Receipt, str], None] | None = None
         """A callback that receives each receipt and the complete text of the statement."""
         self._observers = observers
-        self._pending: deque[tuple[Principal, Callable[[], Receipt], str]] = deque()
+        self._pending = OrderedDict[Callable[[], Receipt], tuple[Principal, str]]()
         self._flushing = threading.Lock()
         self._started: set[weakref.ref[ActiveQuery]] = set()
 
@@ -72,9 +72,16 @@ class Observations:
         `receipt` is a function that builds the query's receipt. `flush` calls it once. `text` is
         the complete statement. The receipt's own copy of the statement can be truncated.
         """
-        self._pending.append((principal, receipt, text))
+        self._pending[receipt] = principal, text
         if len(self._pending) > _MAX_PENDING:  # The background thread is falling behind.
             self.flush()
+
+    def repeat(self, receipt: Callable[[], Receipt]) -> None:
+        """Make a queued receipt the newest one, because it now covers another query."""
+        try:
+            self._pending.move_to_end(receipt)
+        except KeyError:  # Another thread is adding or delivering the receipt right now.
+            return
 
     def report(self, receipt: Receipt, traceparent: str, text: str, started: float) -> None:
         """Trace and log a finished query. Call this while `flush` builds the query's receipt.
@@ -105,7 +112,7 @@ class Observations:
                 return
         with self._flushing:
             while self._pending:
-                principal, receipt, text = self._pending.popleft()
+                receipt, (principal, text) = self._pending.popitem(last=False)
                 built = receipt()
                 for observe in self._observers:
                     try:

@@ -599,6 +599,7 @@ def http_datasets(observer: Observer) -> None:
 
 def http_receipts(observer: Observer) -> None:
     with observer.client("meg") as client:
+        client.get("/v1/queries")  # An undelivered receipt would also cover the next repeat.
         for sql in (*HTTP_READS[:2], *HTTP_ERRORS):
             client.post("/v1/query", json={"sql": sql})
             (receipt,) = observer.http(client, "/v1/queries?limit=1").json()["queries"]

@@ -11,6 +11,7 @@ from __future__ import annotations
 import secrets
 import threading
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -86,21 +87,23 @@ class Shortcut:
         self._principal = record.query.principal
         self._observations = observations
         self._lock = threading.Lock()
-        self._pending: dict[str, tuple[int, float, float]] = {}
+        self._pending: dict[str, tuple[Callable[[], Receipt], int, float, float]] = {}
         """The hits that have no receipt yet, by leading comment.
 
-        Each value has three parts: the number of hits, their duration in seconds, and the Unix time
-        of the last hit.
+        Each value has four parts: the queued function that builds their receipt, the number of
+        hits, their duration in seconds, and the Unix time of the last hit.
         """
 
     def record_hit(self, seconds: float, comment: str) -> None:
         """Count a cache hit that took `seconds`. `comment` is the query's leading SQL comment."""
         self.entry.hits += 1
         with self._lock:
-            count, total, _ = self._pending.get(comment, (0, 0.0, 0.0))
-            self._pending[comment] = count + 1, total + seconds, time.time()
-        if not count:
-            receipt = partial(self._observe, comment)
+            earlier = self._pending.get(comment)
+            receipt, count, total, _ = earlier or (partial(self._observe, comment), 0, 0.0, 0.0)
+            self._pending[comment] = receipt, count + 1, total + seconds, time.time()
+        if earlier:
+            self._observations.repeat(receipt)
+        else:
             self._observations.add(self._principal, receipt, comment + self._text)
 
     def record_own_hit(self, seconds: float, comment: str) -> Receipt:
@@ -113,7 +116,7 @@ class Shortcut:
     def _observe(self, comment: str) -> Receipt:
         with self._lock:
             hits = self._pending.pop(comment)
-        return self._receipt_of(comment, *hits)
+        return self._receipt_of(comment, *hits[1:])
 
     def _receipt_of(self, comment: str, count: int, seconds: float, last_at: float) -> Receipt:
         self._observations.heat.read(self._reads, count)

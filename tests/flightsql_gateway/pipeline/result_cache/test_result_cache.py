@@ -374,6 +374,15 @@ class TestShortcuts:
         assert sum(one.repeats for one in receipts if one.reuse == "hit") == 15
         assert {one.sql for one in receipts} == {TOTAL}
 
+    def test_receipt_of_the_last_request_is_the_newest(self, site: Site) -> None:
+        site.publish(t=[rows(1, 2)])
+        other = f"-- other\n{TOTAL}"
+        with connect(site.world) as connection:
+            for first, second in [(TOTAL, other), (other, TOTAL)] * 3:
+                for sql in (first, second, first):
+                    self.repeated(connection, sql)
+                assert site.world.app._receipts.last(ACME, 1)[0].sql == first
+
     def test_viewers_comments_share_a_response_but_not_a_receipt(
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
