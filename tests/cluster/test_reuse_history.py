@@ -267,9 +267,12 @@ class History:
         if user == self._user:  # No rollup replaces a left join with a table that has a row policy.
             missing.discard("outer attribute")
 
+        last: dict[str, tuple[str, str]] = {}
+
         def is_complete(*, whole_days: bool = True) -> bool:
             for seen in run_page(user, page(self.query_rng, whole_days=whole_days)):
                 self.check(seen, set(self.current.items()))
+                last[seen.tile.kind] = _sales_of(seen)["rollup"], seen.receipt["not_reused"]
                 if _reads_its_rollup(seen):
                     missing.discard(seen.tile.kind)
                 if seen.receipt["shared_by"]:
@@ -282,7 +285,9 @@ class History:
         try:
             wait_until(is_complete, TIMEOUT_SECONDS)
         except AssertionError as error:
-            error.add_note(f"Not yet used by {user}: {sorted(missing)}")
+            for kind in sorted(missing):
+                error.add_note(f"Not yet used by {user}: {kind}. Last read: {last.get(kind)}")
+            error.add_note(str(admin.find_dataset(self.cluster.view, self.sales).all_rollups))
             raise
 
     def _expect_calendar_pruning(self, user: str) -> None:

@@ -13,7 +13,7 @@ from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, adbc
 
 from accel_dask.local.cluster import LocalAccelCluster
-from accel_dask.metastore.keys import BLOBS, blob_of, path_of
+from accel_dask.metastore.keys import AUDIT_EVENTS, BLOBS, blob_of, path_of
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Worker
@@ -94,6 +94,8 @@ def publish_many(
 
 
 def footprint_of(cluster: LocalAccelCluster, publishes: int, tags: int = 0) -> Footprint:
+    # Audit events stay in the metastore until a gateway's next periodic flush.
+    wait_until(lambda: not cluster.store.read(AUDIT_EVENTS, keys_only=True).items)
     files, threads, resident = {}, {}, {}
     processes = 0
     for name, pid in cluster.pids().items():
