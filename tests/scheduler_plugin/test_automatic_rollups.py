@@ -426,6 +426,27 @@ def test_declared_rollups_take_precedence() -> None:
     assert other.builds == []
 
 
+@pytest.mark.parametrize(
+    ("bitmap", "has_failed", "builds"),
+    [
+        ("customer, 1, 500000", False, 0),
+        ("customer, 0, 700000", False, 0),
+        ("customer, 1, 500000", True, 1),
+        ("product, 0, 599999", False, 1),
+    ],
+)
+def test_declared_bitmap_with_other_bounds_is_not_built_again(
+    bitmap: str, has_failed: bool, builds: int
+) -> None:
+    site = Site()
+    dataset = replace(SALES, rollups=(parse_rollup(f"own: {DAY}; bitstring_agg({bitmap})"),))
+    missing = {"own": MissingCause.FAILED} if has_failed else {}
+    for _ in range(5):
+        site.facts = replace(site.facts, dataset=dataset, missing=missing)
+        site.run([requirement(DAY, "bitstring_agg(customer, 0, 599999)")])
+    assert len(site.builds) == builds
+
+
 def test_explanation_contains_no_constants_of_queries() -> None:
     site = Site()
     site.run([requirement("store, price > 987654", "sum(price * 987654)")], steps=5)

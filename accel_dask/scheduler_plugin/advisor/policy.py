@@ -24,7 +24,7 @@ from accel_dask.errors import AccelError
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.attributes import joins_of
 from accel_dask.model.datasets.dataset import Dataset, Rollup
-from accel_dask.model.datasets.measures.bitmaps import parse_bitmap
+from accel_dask.model.datasets.measures.bitmaps import parse_bitmap, with_any_bounds
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, is_expression
 from accel_dask.model.rollup_workload import (
     AUTOMATIC_PREFIX,
@@ -208,11 +208,7 @@ class _Choice:
             if fraction and (content := facts.content(rollup))
         )
         self._sizes = self._sizes.expecting(one.requirement for one in self._demands)
-        self._declared = [
-            Available(content, self._sizes.fraction(content.dimensions))
-            for rollup in facts.dataset.rollups
-            if (content := facts.content(rollup))
-        ]
+        self._declared = list(filter(None, map(self._available_declared, facts.dataset.rollups)))
         self._slots = MAX_ROLLUPS - len(facts.dataset.rollups)
         self._expected = [
             expected(one, self._now_ns, 1 if ledger.chosen else first_queries(one))
@@ -465,6 +461,16 @@ class _Choice:
     def _available(self, chosen: Iterable[Chosen]) -> list[Available]:
         contents = ((self._facts.content(one.rollup), one.fraction) for one in chosen)
         return [Available(content, fraction) for content, fraction in contents if content]
+
+    def _available_declared(self, rollup: Rollup) -> Available | None:
+        """Return what a declared rollup can serve, or None if it is invalid or its build failed."""
+        content = self._facts.content(rollup)
+        if content is None or self._facts.missing.get(rollup.name) is MissingCause.FAILED:
+            return None
+        # Queries read a bitmap whatever its bounds, but gateways request rounded bounds.
+        measures = with_any_bounds(content.measures, self._uses())
+        fraction = self._sizes.fraction(content.dimensions)
+        return Available(replace(content, measures=measures), fraction)
 
     def _appraise(self) -> bool:
         """Update the savings of each rollup, and return whether there are any rollups."""

@@ -8,6 +8,7 @@ The build of a shard that has a value outside the bounds fails.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -45,6 +46,14 @@ def parse_bitmap(text: str) -> tuple[str, range] | None:
 def bits_of(measures: frozenset[str]) -> int:
     """Return the total length of the bitmaps among valid `measures`."""
     return sum(len(bitmap[1]) for bitmap in map(parse_bitmap, measures) if bitmap)
+
+
+def with_any_bounds(stored: frozenset[str], wanted: Iterable[str]) -> frozenset[str]:
+    """Add to the measures `stored` each bitmap in `wanted` that differs only in its bounds."""
+    arguments = {bitmap[0] for bitmap in map(parse_bitmap, stored) if bitmap}
+    return stored.union(
+        one for one in wanted if (bitmap := parse_bitmap(one)) and bitmap[0] in arguments
+    )
 
 
 def values_around(low: int, high: int) -> range | None:
