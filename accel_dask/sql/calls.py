@@ -149,5 +149,4 @@ def is_simple_in_filter(node: exp.Expr) -> bool:
 
 def runs_subquery(node: exp.Expr) -> bool:
     """Return whether DuckDB evaluates a part of `node` as a subquery, as it does `ANY (list)`."""
-    kinds = (exp.Query, exp.Values, exp.Any, exp.All)
-    return any(isinstance(one, kinds) or called(one) in {"all", "some"} for one in node.walk())
+    return node.find(exp.Query, exp.Values, exp.Any, exp.All) is not None

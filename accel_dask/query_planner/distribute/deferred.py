@@ -21,7 +21,6 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source, type_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.nodes import clauses_of, conjuncts_of, unparenthesized
-from accel_dask.sql.tree import called
 from accel_dask.sql.types import Type
 
 _COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
@@ -100,7 +99,7 @@ def outer_join(scope: SelectScope, partitioning: Partitioning, names: Names) -> 
 def _rejects_nulls(condition: exp.Expr, source: Source, names: Names) -> bool:
     """Return whether `condition` is never true if all columns of `source` are NULL."""
     # A comparison with ALL is true for an empty list.
-    has_all = any(isinstance(one, exp.All) or called(one) == "all" for one in condition.walk())
+    has_all = condition.find(exp.All) is not None
     return (
         isinstance(condition, (*_COMPARISONS, exp.In, exp.Like))
         and _source_of(condition.this, names) is source

@@ -105,7 +105,7 @@ _TEMPLATES: Final[dict[type, str]] = {
 _FIELD: Final = re.compile(r"\{(\w+)\}")
 _FLAGS: Final = frozenset(["negate", "requires_string", "safe", "source_offset", "typed"])
 """The arguments of nodes that need no field in a template."""
-_NOT_CALLS: Final = frozenset(["any", "cast", "date", "exists", "extract", "try_cast"])
+_NOT_CALLS: Final = frozenset(["cast", "date", "exists", "extract", "try_cast"])
 """The keywords that have the syntax of a call, but another notation."""
 _CLAUSES: Final = ("where", "group", "having", "order", "limit", "offset")
 _SHOWN_TYPES: Final = {
@@ -129,7 +129,10 @@ _SHOWN_TYPES: Final = {
 For example, DuckDB names the column `x::int` as `CAST(x AS INTEGER)`. A type that is not listed
 here keeps the spelling that the query uses.
 """
-_COMPARISONS: Final = (exp.EQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NEQ)
+_OPPOSITES: Final[dict[type, str]] = {
+    exp.EQ: "!=", exp.NEQ: "=", exp.LT: ">=", exp.LTE: ">", exp.GT: "<=", exp.GTE: "<",
+}  # fmt: skip
+"""The negation of each comparison. DuckDB prints `x < ALL ...` as `NOT x >= ANY ...`."""
 _PATH: Final = (exp.Column, exp.Dot, exp.Identifier)
 _WITHOUT_SPAN: Final = (
     exp.Distinct,
@@ -331,7 +334,7 @@ class _Printer:
         return " ".join(filter(None, words))
 
 
-def _template(node: exp.Expr) -> str:  # noqa: PLR0911 - one case for each node
+def _template(node: exp.Expr) -> str:  # noqa: C901, PLR0911 - one case for each node
     """Return the notation of `node` in the format of `_TEMPLATES`."""
     spelling, alias = "".join(node.meta_get(SPELLING, ())), " AS {alias}" * ("alias" in node.args)
     match node:
@@ -343,7 +346,9 @@ def _template(node: exp.Expr) -> str:  # noqa: PLR0911 - one case for each node
             return f"({{this}} {spelling} {{expression}})"
         case exp.Like() | exp.ILike() if node.args.get("negate"):
             return f"({{this}} !{_INFIX[type(node)]} {{expression}})"
-        case exp.Any() if isinstance(node.parent, _COMPARISONS):
+        case exp.Binary(expression=exp.All()) if type(node) in _OPPOSITES:
+            return f"(NOT ({{this}} {_OPPOSITES[type(node)]} {{expression}}))"
+        case exp.Any() | exp.All() if type(node.parent) in _OPPOSITES:
             return "ANY{this}" if type(node.this) is exp.Subquery else "ANY(SELECT unnest({this}))"
         case exp.In() if node.args.get("query"):
             return "({this} = ANY{query})"

@@ -137,6 +137,7 @@ OPERATORS = """
 + #;- #;* #;// #;% #;^ #;|| #;-> #;->> #;& #;<< #;= #;< #;AND #;OR #;LIKE #;NOT LIKE # ESCAPE #
 !~ #;IN #;NOT IN (#);IN [#];IN [1];BETWEEN # AND #;IS NULL;NOTNULL;IS NOT TRUE;IS DISTINCT FROM #
 COLLATE nocase;AT TIME ZONE #;::INT;[1];= ANY(#);< ANY(SELECT #);@> #;^@ #;+ ~ #;* ~ #;* - #
+= SOME #;<> ALL(#);> ALL [#];<= ALL(SELECT #)
 """.replace("\n", ";").strip(";")
 """The operators that can follow an operand. Each `#` stands for another operand."""
 
@@ -159,10 +160,20 @@ def test_operators_are_grouped_as_in_duckdb(prefix: str) -> None:
     assert compared > 2000
 
 
-@pytest.mark.parametrize("text", ["x = ANY(l) || 'a'", "x > ALL([1]) = ANY([false])"])
+@pytest.mark.parametrize(
+    "text", ["x = ANY(l) || 'a'", "x > ALL([1]) = ANY([false])", "x > ALL(SELECT 1) || 'a'"]
+)
 def test_operator_that_duckdb_would_ignore_is_rejected(text: str) -> None:
     with pytest.raises(UnsupportedQuery, match="Put the comparison in parentheses"):
         name_of(text)
+
+
+def test_cast_after_a_quantified_subquery_needs_parentheses() -> None:
+    """Whether DuckDB casts the subquery or the comparison depends on the preceding operator."""
+    with pytest.raises(UnsupportedQuery, match="is ambiguous"):
+        name_of("x = ANY(SELECT l)::INT[]")
+    for text in ("x = ANY((SELECT l)::INT[])", "(x = ANY(SELECT y))::INT"):
+        assert name_of(text) == duckdb.SQLExpression(text).get_name()
 
 
 @pytest.fixture(scope="module")

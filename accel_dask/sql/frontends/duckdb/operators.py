@@ -51,7 +51,7 @@ An arithmetic operator has this precedence after IS NULL and before `~`. For exa
 `a + b * ~c` as `(a + b) * ~c`.
 """
 _COMPARISONS: Final[_Operators] = {**LookaheadParser.EQUALITY, **LookaheadParser.COMPARISON}
-_QUANTIFIERS: Final = frozenset([_T.ALL, _T.ANY, _T.SOME])
+_QUANTIFIERS: Final = {_T.ALL: exp.All, _T.ANY: exp.Any, _T.SOME: exp.Any}
 _SHIFTS: Final = frozenset([_T.GT, _T.LT])
 _WITH_LAMBDA: Final = frozenset(
     ["array_filter", "array_transform", "columns", "list_filter", "list_transform"]
@@ -93,10 +93,6 @@ class OperatorParser(LookaheadParser):
     # `->` is always the JSON operator. sqlglot also lists the `=>` of named arguments here.
     LAMBDAS: ClassVar = {_T.FARROW: LookaheadParser.LAMBDAS[_T.FARROW]}
 
-    NO_PAREN_FUNCTION_PARSERS: ClassVar = {
-        **LookaheadParser.NO_PAREN_FUNCTION_PARSERS,
-        "ANY": lambda self: self.expression(exp.Any(this=self._parse_quantified())),
-    }
     RANGE_PARSERS: ClassVar = {
         token: rule
         for token, rule in LookaheadParser.RANGE_PARSERS.items()
@@ -109,31 +105,40 @@ class OperatorParser(LookaheadParser):
 
     def _parse_general(self, node: exp.Expr | None) -> exp.Expr | None:
         """Parse the operators in `_GENERAL`, and those such as `= ANY`, that follow `node`."""
-        has_list = False
+        ends_expression = False
         while True:
             operator = self._curr.token_type
             is_quantified = operator in _COMPARISONS and self._next.token_type in _QUANTIFIERS
             if not is_quantified and (operator not in _GENERAL or self._is_comparison()):
                 return node
-            if has_list:
+            if ends_expression:
                 raise UnsupportedQuery(
-                    f"The operator {self._curr.text} cannot follow ANY or ALL with a list, because "
+                    f"The operator {self._curr.text} cannot follow ALL, or ANY of a list, because "
                     "DuckDB would ignore it. Put the comparison in parentheses."
                 )
             if is_quantified:
-                node = self._parse_infix(node, _COMPARISONS, self._parse_unary)
-                has_list = not isinstance(node.expression.this, exp.Query)
+                node = self._parse_infix(node, _COMPARISONS, self._parse_quantifier)
+                right = node.expression
+                ends_expression = type(right) is exp.All or not isinstance(right.this, exp.Query)
             else:
                 rule = self._parse_path if operator is _T.ARROW else self._parse_arithmetic
                 node = self._parse_infix(node, _GENERAL, rule)
 
-    def _parse_quantified(self) -> exp.Expr | None:
-        """Parse the operand of ANY, which is a subquery or an expression for a list."""
+    def _parse_quantifier(self) -> exp.Expr | None:
+        """Parse ALL, ANY or SOME, and the subquery or the expression for a list that follows."""
+        kind = _QUANTIFIERS[self._curr.token_type]
+        self._advance()
         first, node = self._index, self._parse_unary()
-        if type(node) is exp.Subquery:
-            return node
-        self._save_operand(first, node)
-        return self._parse_arithmetic()
+        is_cast = type(node) is exp.Cast and self._tokens[first].token_type is _T.L_PAREN
+        if is_cast and node and type(node.this) is exp.Subquery:
+            raise UnsupportedQuery(
+                "A cast after the subquery of ANY or ALL is ambiguous. Put parentheses around the "
+                "comparison, or around the subquery and its cast."
+            )
+        if type(node) is not exp.Subquery:
+            self._save_operand(first, node)
+            node = self._parse_arithmetic()
+        return self.expression(kind(this=node))
 
     def _parse_term(self, parse_mod: bool = True) -> exp.Expr | None:
         # In LIMIT, sqlglot takes `%` for a percentage.

@@ -66,7 +66,7 @@ _AROUND_SELECTS: Final = (
     exp.SetOperation,
     exp.Exists,
 )
-_LISTS: Final = (exp.Array, exp.Tuple, exp.Any, exp.Paren)
+_LISTS: Final = (exp.Array, exp.Tuple, exp.All, exp.Any, exp.Paren)
 _CONNECTIVES: Final = (exp.And, exp.Or, exp.Not, exp.Paren)
 _CONDITIONS: Final = (*_COMPARISONS, *_CONNECTIVES, exp.Add, exp.Sub, exp.Neg, exp.Is, exp.Where)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])

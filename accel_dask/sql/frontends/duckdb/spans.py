@@ -111,6 +111,9 @@ class SpanParser(OperatorParser):
     def _parse_unary(self) -> exp.Expr | None:
         return self._with_span(self._index, super()._parse_unary())
 
+    def _parse_quantifier(self) -> exp.Expr | None:
+        return self._with_span(self._index, super()._parse_quantifier())
+
     def _parse_csv(
         self, parse_method: Callable[[], Any], sep: TokenType = TokenType.COMMA
     ) -> list[Any]:
