@@ -8,6 +8,7 @@ import random
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import duckdb
@@ -381,6 +382,22 @@ def test_a_filtered_table_gives_the_same_rows_from_its_kept_shards(worlds: list[
     query = "SELECT i, s, day, ts, m FROM t__1 WHERE {}".format
     check(worlds[0], query("i IN (1, NULL)"), Counter())
     check_random_queries(worlds, conditions(NAMES, depth=3).map(query))
+
+
+def test_search_in_a_list_value_gives_the_same_rows_from_the_kept_shards(
+    worlds: list[World],
+) -> None:
+    rng, seen = random.Random(1), Counter[str]()
+    forms = ["{0} = ANY ([{1}])", "list_contains([{1}], {0})"]
+    for _ in range(1500):
+        name, world = rng.choice(NAMES), rng.choice(worlds)
+        constants = CONSTANTS[FAMILY[re.split(r"[._]", name)[-1]]]
+        items = rng.choices([*constants, "NULL"], k=rng.choice([0, 1, 1, 2, 2, 3]))
+        search = rng.choice(forms).format(name, ", ".join(items))
+        condition = rng.choice(["{}", "{}", "NOT ({})", "({}) IS NOT FALSE"]).format(search)
+        with suppress(duckdb.BinderException):  # The items of a list need a common type.
+            check(world, f"SELECT i, s, day, ts, m FROM t__1 WHERE {condition}", seen)
+    assert seen["pruned, with rows"] > 100, seen
 
 
 KEYS = ["i", "day", "s", "m", "ok", "ok", "d", "f", "b"]

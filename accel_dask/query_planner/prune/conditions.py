@@ -6,7 +6,7 @@ An expression becomes UNKNOWN unless its meaning is certain. This module perform
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -172,6 +172,8 @@ def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
     if not has_only(node, "this", "expression"):
         return OPAQUE
     operator, left, right = OPERATORS[type(node)], node.this, node.expression
+    if (operator, type(right)) == ("=", exp.Any):
+        return _in_list(left, right.this, resolve)
     on_left, on_right = bool(names_in([left])), bool(names_in([right]))
     if on_left and on_right:
         return OPAQUE
@@ -286,21 +288,40 @@ def _between(node: exp.Expr, resolve: Resolve) -> Condition:
 
 
 def _in(node: exp.Expr, resolve: Resolve) -> Condition:
+    if has_only(node, "this", "field") and (container := node.args.get("field")):
+        return _in_list(node.this, container, resolve)
     operand = operand_of(node.this, resolve)
     if operand is None or not has_only(node, "this", "expressions"):
         return OPAQUE
     evaluate = list_evaluator([_uncast(operand, item) for item in node.expressions])
+    return lambda values: _membership(operand, evaluate(values))
+
+
+def _in_list(subject: exp.Expr, container: exp.Expr, resolve: Resolve) -> Condition:
+    """Compile the search for `subject` in a list value, as in `x = ANY ([1, 2])`."""
+    operand, array = operand_of(subject, resolve), unparenthesized(container)
+    if operand is None or type(array) is not exp.Array:
+        return OPAQUE
+    evaluate = list_evaluator(array.expressions)
+    # Unlike in `IN (...)`, the items are converted to their common type first, a string remains a
+    # VARCHAR, and the effect of a NULL depends on the spelling.
+    excluded = {None, "null"} if operand.kind == "text" else {None, "null", "string"}
 
     def predicate(values: Values) -> Predicate:
         items = evaluate(values)
-        known = [item for item in items if item is not NULL_CONSTANT]
-        ranges = None if None in items else ranges_for(operand.kind, operand.scale, known)  # type: ignore[arg-type]
-        if ranges is None:
-            return UNKNOWN
-        lows, highs = zip(*sorted(ranges), strict=True) if ranges else ((), ())
-        return Membership(operand, lows, highs, has_null=len(known) < len(items))
+        kinds = {item.kind if item else None for item in items}
+        return _membership(operand, items) if len(kinds) == 1 and kinds - excluded else UNKNOWN
 
     return predicate
+
+
+def _membership(operand: Operand, items: Sequence[Constant | None]) -> Predicate:
+    known = [item for item in items if item is not NULL_CONSTANT]
+    ranges = None if None in items else ranges_for(operand.kind, operand.scale, known)  # type: ignore[arg-type]
+    if ranges is None:
+        return UNKNOWN
+    lows, highs = zip(*sorted(ranges), strict=True) if ranges else ((), ())
+    return Membership(operand, lows, highs, has_null=len(known) < len(items))
 
 
 def _is(node: exp.Expr, resolve: Resolve) -> Condition:
@@ -357,6 +378,7 @@ _CONVERSIONS: Final[dict[type[exp.Expr], Callable[[exp.Expr, Resolve], Condition
     exp.If: _case,
     exp.Between: _between,
     exp.In: _in,
+    exp.ArrayContains: lambda node, resolve: _in_list(node.expression, node.this, resolve),
     exp.Is: _is,
     exp.Like: _prefix_match,
     exp.StartsWith: _prefix_match,
