@@ -294,7 +294,7 @@ FAMILY = dict.fromkeys("inbghmfdÉéw", "number") | {"s": "text", "ok": "truth"}
 FAMILY |= dict.fromkeys(("day", "ts", "tn", "tz"), "time") | {"Index": "number", "INDEX": "number"}
 UNITS = ["year", "quarter", "month", "week", "day", "hour"]
 TRUNCATED = [f"date_trunc('{unit}', {{}})" for unit in UNITS]
-PARTS = ["year({})", "month({})", "quarter({})", "day({})", "extract(year FROM {})", "extract('month' FROM {})", "date_part('year', {})", "dayofmonth({})", "(year({0}) * 100 + month({0}))", "CAST(year({}) AS DECIMAL(6,2))"]  # fmt: skip
+PARTS = ["year({})", "month({})", "quarter({})", "day({})", "extract(year FROM {})", "extract('month' FROM {})", "date_part('year', {})", "dayofmonth({})", "(year({0}) * 100 + month({0}))", "CAST(year({}) AS DECIMAL(6,2))", "year({} + INTERVAL 11 MONTH)", "TRY_CAST(strftime({}, '%Y%m') AS INTEGER)"]  # fmt: skip
 CASES = ["CASE WHEN {} THEN true ELSE false END", "CASE WHEN {} THEN {} WHEN {} THEN true END", "if({}, false, {})", "CASE WHEN {} THEN 1 WHEN {} THEN 0 END <> 0", "CASE WHEN {} THEN NULL ELSE 1 END = 1"]  # fmt: skip
 CASTS = ["TRY_CAST({} AS DECIMAL(2,1))", "TRY_CAST({} AS numeric)", "TRY_CAST({} AS INTEGER)", "CAST({} AS DOUBLE)", "TRY_CAST({} AS DECIMAL(18,0))"]  # fmt: skip
 PATTERNS = ["a%", "ab%", "%", "a_%", "abc", "a%b", "日%", "%b", "ab%%", "Ä%", "a\\%", "o''%", "\uffff%", "_b", ""]  # fmt: skip

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
+from datetime import MAXYEAR, MINYEAR
 from functools import partial
 from typing import Final
 
@@ -23,6 +24,7 @@ from accel_dask.sql.constants import (
     instant,
     is_in_calendar,
     truncated,
+    units_later,
 )
 from accel_dask.sql.types import Type
 
@@ -37,6 +39,18 @@ IF_FINITE: Final = ("if finite",)
 """A step after which a value is known only in the shards whose times are all finite."""
 DIGITS: Final = "digits"
 """The step `(DIGITS, n)` is a cast that preserves the numbers with up to `n` integer digits."""
+NUMBERINGS: Final = {
+    "%Y": {"year": 1},
+    "%Y%m": {"year": 100, "month": 1},
+    "%Y%m%d": {"year": 10_000, "month": 100, "day": 1},
+    "months": {"year": 12, "month": 1},
+    "quarters": {"year": 4, "quarter": 1},
+    "year and quarter": {"year": 10, "quarter": 1},
+}
+"""The factors of the sums of date parts that grow with the date, by their format or a name.
+
+The step `("number", key)` computes such a sum.
+"""
 _FOUR_DIGITS: Final = 1000
 _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), 1)
 
@@ -207,7 +221,7 @@ def _unknown_in(bounds: Bounds, shards: int) -> Bounds:
     return Bounds(lowers, uppers, bounds.nulls | shards)
 
 
-def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
+def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:  # noqa: PLR0911 - one case for each step
     match step:
         case ("same",):
             return lower, upper
@@ -221,8 +235,11 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
             )
         case ("year",):
             return _mapped(lower, _year), _mapped(upper, _year)
-        case ("year and month",):
-            return _mapped(lower, _year_and_month), _mapped(upper, _year_and_month)
+        case ("number", key):
+            number = partial(_number, NUMBERINGS[key])
+            return _mapped(lower, number), _mapped(upper, number)
+        case ("add months", count):
+            return _months_later(lower, upper, int(count))
         case ("format", pattern) if (
             isinstance(lower, int) and isinstance(upper, int) and _year(lower) >= _FOUR_DIGITS
         ):
@@ -245,9 +262,23 @@ def _year(at: int) -> int:
     return calendar_day(at).year
 
 
-def _year_and_month(at: int) -> int:
+def _number(factors: Mapping[str, int], at: int) -> int:
     day = calendar_day(at)
-    return day.year * 100 + day.month
+    parts = {"year": day.year, "quarter": (day.month + 2) // 3, "month": day.month, "day": day.day}
+    return sum(factor * parts[part] for part, factor in factors.items())
+
+
+def _months_later(lower: Bound, upper: Bound, count: int) -> tuple[Bound, Bound]:
+    """Add at most 12 months to both bounds, or subtract them.
+
+    The result has whole days, because the last days of a month can all move to the same day.
+    """
+    if not (isinstance(lower, int) and isinstance(upper, int)):
+        return LOWEST, HIGHEST
+    if _year(lower) == MINYEAR or _year(upper) == MAXYEAR:
+        return LOWEST, HIGHEST
+    first, last = (units_later(truncated(at, "day"), count, "month") for at in (lower, upper))
+    return first, last + DAY_MICROSECONDS - 1
 
 
 _CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "day": (1, 31)}

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import permutations
 from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE
+from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE, NUMBERINGS
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.sources import Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DATE_TYPES,
     ORDERED_FORMATS,
     TIME_TYPES,
-    Constant,
+    Value,
     constant_of,
     conversion_of,
     is_plain_type,
@@ -50,7 +51,8 @@ _WIDE_NUMBERS: Final = {
 """The kind of each type that can represent every part of a date."""
 _EXACT_DIGITS: Final = {"SMALLINT": 4, "INTEGER": 9, "BIGINT": 18, "DOUBLE": 15}
 """Each of these types can represent every integer with so many digits."""
-_HUNDRED: Final = Constant("integer", 100, 32)
+_MAX_MONTHS: Final = 12
+"""The largest shift of a time, as for a fiscal year. Each route stores the bounds of each shift."""
 SAME: Final = ("same",)
 """A conversion that changes the type of a time, but not its value."""
 
@@ -63,11 +65,9 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
         return resolve(node)
     if is_conditional(node):
         return _guarded(node, resolve)
-    if isinstance(node, exp.Add):
-        return _year_and_month(node, resolve)
     found = _step_of(node)
     if found is None:
-        return _converted(node, resolve)
+        return (_sum_of_parts if isinstance(node, exp.Add) else _converted)(node, resolve)
     step, kind, inner_node = found
     inner = operand_of(inner_node, resolve)
     if inner is None or inner.kind not in _WITH_CALENDAR:
@@ -83,6 +83,8 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
         return None
     if inner.kind not in _WITH_CALENDAR:
         kind = inner.kind if is_trunc else _WIDE_NUMBERS.get(to)
+        if kind and to and (number := _formatted_number(inner)):
+            return number._replace(kind=kind)
         is_part = any(step[0] in _PARTS for step in inner.steps)
         if kind and is_part:
             return inner._replace(kind=kind, scale=0)
@@ -104,21 +106,49 @@ def _exactly_cast(inner: Operand, to: Type) -> Operand | None:
     return Operand(inner.places, kind_of(to), to.scale, (*inner.steps, (DIGITS, str(digits))))
 
 
-def _year_and_month(node: exp.Add, resolve: Resolve) -> Operand | None:
-    """Return the operand for `year(t) * 100 + month(t)`."""
-    product = unparenthesized(node.this)
-    if not isinstance(product, exp.Mul) or constant_of(product.expression) != _HUNDRED:
+def _formatted_number(text: Operand) -> Operand | None:
+    """Return the operand for the number in a string such as `strftime(t, '%Y%m')`."""
+    match text.steps:
+        case (*time, ("format", pattern)) if pattern in NUMBERINGS:
+            return text._replace(steps=(*time, ("number", pattern), IF_FINITE))
+    return None
+
+
+def _sum_of_parts(node: exp.Expr, resolve: Resolve) -> Operand | None:
+    """Return the operand for a sum such as `year(t) * 100 + month(t)`; see `NUMBERINGS`."""
+    factors, times, kinds = {}, set(), set()
+    for factor, term in map(_factored, _terms(node)):
+        if (one := operand_of(term, resolve)) is None:
+            return None
+        *time, (part, *_) = [*filter(IF_FINITE.__ne__, one.steps)] or [SAME]
+        # The steps do not tell one time zone from another.
+        if part in factors or ("zone",) in time:
+            return None
+        factors[part] = factor
+        times.add((one.places, tuple(time)))
+        kinds.add(one.kind)
+    key = next((key for key, known in NUMBERINGS.items() if known == factors), None)
+    if key is None or len(times) > 1 or len(kinds) > 1:
         return None
-    year, month = operand_of(product.this, resolve), operand_of(node.expression, resolve)
-    if not (year and month and year.places == month.places and year.kind == month.kind):
-        return None
-    (*time, first), (*same, second) = (
-        [*filter(IF_FINITE.__ne__, one.steps)] or [SAME] for one in (year, month)
-    )
-    # The steps do not tell one time zone from another.
-    if (first, second) != (("year",), ("month",)) or time != same or ("zone",) in time:
-        return None
-    return year._replace(steps=(*time, ("year and month",), IF_FINITE))
+    places, steps = times.pop()
+    return Operand(places, kinds.pop(), 0, (*steps, ("number", key), IF_FINITE))
+
+
+def _terms(node: exp.Expr) -> Iterator[exp.Expr]:
+    """Yield the terms of `a + b + c`, starting with the last."""
+    while isinstance(node := unparenthesized(node), exp.Add):
+        yield node.expression
+        node = node.this
+    yield node
+
+
+def _factored(term: exp.Expr) -> tuple[Value, exp.Expr]:
+    """Split a product with an exact constant into the constant and the other factor."""
+    if isinstance(term := unparenthesized(term), exp.Mul):
+        for one, other in permutations([term.expression, term.this]):
+            if (factor := constant_of(one)) and factor.kind in {"integer", "decimal"}:
+                return factor.value, other
+    return 1, term
 
 
 def _applied(step: Step, kind: str, inner: Operand) -> Operand:
@@ -174,14 +204,23 @@ def _cast_of_time(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
     return None
 
 
+def _shift_of_time(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
+    by = constant_of(node.expression) if isinstance(node, exp.Add | exp.Sub) else None
+    if by is None or by.value or by.days or not 0 < abs(by.months) <= _MAX_MONTHS:
+        return None
+    months = by.months if isinstance(node, exp.Add) else -by.months
+    # Like a truncated time, the result is a timestamp with or without a time zone.
+    return ("add months", str(months)), "truncated", node.this
+
+
 def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
     """Split a date function call such as `year(d)` into (function, kind of result, argument).
 
     Return None if shard pruning does not support the function.
     """
     match node:
-        case _ if cast := _cast_of_time(node):
-            return cast
+        case _ if found := _cast_of_time(node) or _shift_of_time(node):
+            return found
         case _ if conversion := conversion_of(node):
             return (
                 ("same" if conversion[0].upper() == "UTC" else "zone",),

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 from collections.abc import Sequence
 from dataclasses import replace
@@ -197,6 +198,12 @@ JANUARY, FEBRUARY = list(range(31)), list(range(31, 59))
         ("(CASE WHEN month(day) = 2 THEN 1 WHEN NOT month(day) = 2 THEN 0 END) <> 0", FEBRUARY),
         ("if(day < '2013-01-03', number > 9, number = 42)", [1, 4]),
         ("year(at) * 100 + month(at) IN (201301, 201302)", JANUARY + FEBRUARY),
+        ("(year(at) * 10000 + month(at) * 100) + day(at) = 20130103", [2]),
+        ("month(day) + 12 * year(day) = 24158", FEBRUARY),
+        ("year(day) * 10 + quarter(day) = 20131", ALL[:90]),
+        ("strftime(at, '%Y%m%d')::INTEGER = 20130103", [2]),
+        ("year(day + INTERVAL 11 MONTH) = 2013", JANUARY),
+        ("date_trunc('quarter', at - INTERVAL '1 month') = '2012-10-01'", JANUARY),
         ("date(at) = '2013-01-03'", [2]),
         ("CAST(number AS numeric) = CAST(42 AS numeric)", [4]),
         ("CAST(number AS DECIMAL(3,0)) = 42", [4, *ALL[100:]]),  # the cast fails from 1000 on
@@ -278,6 +285,9 @@ def test_column_with_the_name_of_a_unit_is_not_that_unit(unit: str, expected: li
         "CAST(number AS DECIMAL(999999999,1)) = 8",
         "year(day) * 10 + month(day) = 20132",
         "year(day) * 100 + month(at) = 201302",
+        "year(day) * 100 + month(day) + month(day) = 201302",
+        "year(day) * 100 + month(day + INTERVAL 1 MONTH) = 201301",
+        "year(day + INTERVAL '1 month 40 days') = 2014",
         "year(day) * 100 + day(day) = 201302",
         "year(at AT TIME ZONE 'Asia/Tokyo') * 100 + month(at AT TIME ZONE 'America/Lima') = 201312",
         "nobody.flights.day = '2013-01-05'",
@@ -429,6 +439,9 @@ def test_parts_and_formats_of_a_time_lose_no_row(kind: str) -> None:
         ("postgres", "extract(year FROM sold) = 2024 AND extract(month FROM sold) = 3"),
         ("postgres", "CAST(trunc(extract(year FROM sold)) AS integer) = 2023"),
         ("postgres", "date_part('month', sold) = 3"),
+        ("postgres", "extract(year FROM sold) * 100 + extract(month FROM sold) = 202403"),
+        ("postgres", "extract(year FROM sold + interval '11 months') = 2024"),
+        ("mysql", "year(sold) * 10000 + month(sold) * 100 + dayofmonth(sold) = 20240305"),
         ("postgres", "extract(year FROM sold)::int * 100 + extract(month FROM sold)::int = 202403"),
         ("mysql", "extract(year FROM sold) * 100 + extract(month FROM sold) IN (202403, 202503)"),
         ("postgres", "CASE WHEN sold >= '2024-04-01' THEN true ELSE false END"),
@@ -444,6 +457,39 @@ def test_translated_condition_reads_one_shard(dialect: str, condition: str) -> N
     with planning_gateway(1, {}) as gateway:
         (used,) = gateway.plan(f"SELECT count(*) FROM sales WHERE {condition}", dialect).datasets
     assert (used.shards, used.total_shards) == (1, 4)
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        "year(t) * 10000 + month(t) * 100 + day(t)",
+        "year(t) * 12 + month(t)",
+        "year(t) * 4 + quarter(t)",
+        "year(t - INTERVAL 1 MONTH) * 10 + quarter(t - INTERVAL 1 MONTH)",
+        "TRY_CAST(strftime(t, '%Y%m') AS INTEGER)",
+        "t + INTERVAL 1 MONTH",
+        "t - INTERVAL 1 YEAR",
+    ],
+)
+def test_shard_is_kept_for_the_value_of_each_of_its_times(function: str) -> None:
+    """The times are at the ends of months, where adding a month does not preserve their order."""
+    times = [
+        "-infinity", "0001-01-01", "0999-12-31", "2011-12-31", "2012-01-30 23:00:00",
+        "2012-01-31 01:00:00", "2012-02-28 12:00:00", "2012-02-29 06:00:00", "2012-04-01",
+        "9999-12-31", "infinity",
+    ]  # fmt: skip
+    spans = [*itertools.combinations_with_replacement(range(len(times)), 2)]
+    shards = [[stats("t", (times[first], times[last]))] for first, last in spans]
+    routes, pruned = {"x": dataset("x", {"t": "TIMESTAMP"}, shards)}, 0
+    with duckdb.connect() as plain:
+        for at, time in enumerate(times):
+            sql = f"SELECT ({function})::VARCHAR FROM (SELECT TIMESTAMP '{time}' AS t)"
+            ((value,),) = plain.execute(sql).fetchall()
+            test = f"= TIMESTAMP '{value}'" if function.startswith("t ") else f"= {value}"
+            (found,) = kept(f"FROM x WHERE ({function}) {test if value else 'IS NULL'}", routes)
+            assert {n for n, (a, b) in enumerate(spans) if a <= at <= b} <= set(found), time
+            pruned += len(found) < len(spans)
+    assert pruned > len(times) / 2
 
 
 # Joins
