@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from datetime import MAXYEAR, MINYEAR
 from functools import partial
@@ -26,6 +26,7 @@ from accel_dask.sql.constants import (
     truncated,
     units_later,
 )
+from accel_dask.sql.date_numbers import number_of
 from accel_dask.sql.types import Type
 
 _Parse = Callable[[str], tuple[Value, Value] | None]
@@ -39,18 +40,6 @@ IF_FINITE: Final = ("if finite",)
 """A step after which a value is known only in the shards whose times are all finite."""
 DIGITS: Final = "digits"
 """The step `(DIGITS, n)` is a cast that preserves the numbers with up to `n` integer digits."""
-NUMBERINGS: Final = {
-    "%Y": {"year": 1},
-    "%Y%m": {"year": 100, "month": 1},
-    "%Y%m%d": {"year": 10_000, "month": 100, "day": 1},
-    "months": {"year": 12, "month": 1},
-    "quarters": {"year": 4, "quarter": 1},
-    "year and quarter": {"year": 10, "quarter": 1},
-}
-"""The factors of the sums of date parts that grow with the date, by their format or a name.
-
-The step `("number", key)` computes such a sum.
-"""
 _FOUR_DIGITS: Final = 1000
 _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), 1)
 
@@ -236,7 +225,7 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]: 
         case ("year",):
             return _mapped(lower, _year), _mapped(upper, _year)
         case ("number", key):
-            number = partial(_number, NUMBERINGS[key])
+            number = partial(number_of, key)
             return _mapped(lower, number), _mapped(upper, number)
         case ("add months", count):
             return _months_later(lower, upper, int(count))
@@ -260,12 +249,6 @@ def _moved(bound: Bound, by: int, unknown: Bound) -> Bound:
 
 def _year(at: int) -> int:
     return calendar_day(at).year
-
-
-def _number(factors: Mapping[str, int], at: int) -> int:
-    day = calendar_day(at)
-    parts = {"year": day.year, "quarter": (day.month + 2) // 3, "month": day.month, "day": day.day}
-    return sum(factor * parts[part] for part, factor in factors.items())
 
 
 def _months_later(lower: Bound, upper: Bound, count: int) -> tuple[Bound, Bound]:

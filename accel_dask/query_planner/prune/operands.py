@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from itertools import permutations
 from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE, NUMBERINGS
+from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.sources import Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DATE_TYPES,
     ORDERED_FORMATS,
     TIME_TYPES,
-    Value,
     constant_of,
     conversion_of,
     is_plain_type,
 )
+from accel_dask.sql.date_numbers import NUMBERINGS, PART_NODES, WIDE_NUMBERS, numbering_of
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
@@ -35,20 +34,7 @@ The function returns None if those columns cannot be determined.
 
 _PARTS: Final = frozenset(["year", "quarter", "month", "day"])
 _UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
-_PART_NODES: Final[dict[type[exp.Expr], str]] = {
-    exp.Year: "year",
-    exp.Quarter: "quarter",
-    exp.Month: "month",
-    exp.Day: "day",
-    exp.DayOfMonth: "day",
-}
 _WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamptz"])
-_WIDE_NUMBERS: Final = {
-    **dict.fromkeys(["INTEGER", "BIGINT", "DECIMAL(18,0)"], "integer"),
-    "DECIMAL(38,0)": "wide",
-    "DOUBLE": "double",
-}
-"""The kind of each type that can represent every part of a date."""
 _EXACT_DIGITS: Final = {"SMALLINT": 4, "INTEGER": 9, "BIGINT": 18, "DOUBLE": 15}
 """Each of these types can represent every integer with so many digits."""
 _MAX_MONTHS: Final = 12
@@ -82,7 +68,7 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
     if (inner := operand_of(node.this, resolve) if to or is_format or is_trunc else None) is None:
         return None
     if inner.kind not in _WITH_CALENDAR:
-        kind = inner.kind if is_trunc else _WIDE_NUMBERS.get(to)
+        kind = inner.kind if is_trunc else WIDE_NUMBERS.get(to)
         if kind and to and (number := _formatted_number(inner)):
             return number._replace(kind=kind)
         is_part = any(step[0] in _PARTS for step in inner.steps)
@@ -116,39 +102,18 @@ def _formatted_number(text: Operand) -> Operand | None:
 
 def _sum_of_parts(node: exp.Expr, resolve: Resolve) -> Operand | None:
     """Return the operand for a sum such as `year(t) * 100 + month(t)`; see `NUMBERINGS`."""
-    factors, times, kinds = {}, set(), set()
-    for factor, term in map(_factored, _terms(node)):
+
+    def part_of(term: exp.Expr) -> tuple[str, Operand] | None:
         if (one := operand_of(term, resolve)) is None:
             return None
         *time, (part, *_) = [*filter(IF_FINITE.__ne__, one.steps)] or [SAME]
         # The steps do not tell one time zone from another.
-        if part in factors or ("zone",) in time:
-            return None
-        factors[part] = factor
-        times.add((one.places, tuple(time)))
-        kinds.add(one.kind)
-    key = next((key for key, known in NUMBERINGS.items() if known == factors), None)
-    if key is None or len(times) > 1 or len(kinds) > 1:
+        return None if ("zone",) in time else (part, one._replace(steps=tuple(time)))
+
+    if (found := numbering_of(node, part_of)) is None:
         return None
-    places, steps = times.pop()
-    return Operand(places, kinds.pop(), 0, (*steps, ("number", key), IF_FINITE))
-
-
-def _terms(node: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the terms of `a + b + c`, starting with the last."""
-    while isinstance(node := unparenthesized(node), exp.Add):
-        yield node.expression
-        node = node.this
-    yield node
-
-
-def _factored(term: exp.Expr) -> tuple[Value, exp.Expr]:
-    """Split a product with an exact constant into the constant and the other factor."""
-    if isinstance(term := unparenthesized(term), exp.Mul):
-        for one, other in permutations([term.expression, term.this]):
-            if (factor := constant_of(one)) and factor.kind in {"integer", "decimal"}:
-                return factor.value, other
-    return 1, term
+    key, operand = found
+    return operand._replace(steps=(*operand.steps, ("number", key), IF_FINITE))
 
 
 def _applied(step: Step, kind: str, inner: Operand) -> Operand:
@@ -175,7 +140,7 @@ def _guarded(node: exp.Expr, resolve: Resolve) -> Operand | None:
     if operand is None or Folder(partial(_assumed, value)).fold(node) is not None:
         return None
     # Another result could change the type in which the value is compared.
-    kinds = {"text" if x.is_string else _WIDE_NUMBERS.get(_cast_type(x)) for x in others}
+    kinds = {"text" if x.is_string else WIDE_NUMBERS.get(_cast_type(x)) for x in others}
     return operand._replace(steps=(*operand.steps, IF_FINITE)) if kinds <= {operand.kind} else None
 
 
@@ -240,6 +205,6 @@ def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
             part = unit_of(node) if len(arguments) == 2 else ""
             if part in _PARTS:
                 return (part,), "integer", arguments[1]
-        case _ if type(node) in _PART_NODES and has_only(node, "this"):
-            return (_PART_NODES[type(node)],), "integer", node.this
+        case _ if type(node) in PART_NODES and has_only(node, "this"):
+            return (PART_NODES[type(node)],), "integer", node.this
     return None

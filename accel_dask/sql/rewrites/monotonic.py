@@ -35,6 +35,7 @@ from accel_dask.sql.constants import (
     truncated,
     units_later,
 )
+from accel_dask.sql.date_numbers import DAYS, PART_NODES, WIDE_NUMBERS, first_day_from, numbering_of
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
@@ -66,6 +67,7 @@ _MAX_FACTORS, _MAX_FACTOR = 3, 10**12
 """This many multiplications or divisions of up to this size leave `EPSILON` negligible."""
 _UNTYPED: Final = (exp.And, exp.DPipe, exp.Literal, exp.Not, exp.Null, exp.Or)
 """The nodes that DuckDB binds for all scalar operands."""
+_LONG_UNITS: Final = frozenset(["decade", "century", "millennium"])
 _MAX_LIMITS: Final = 2
 _END_OF_MILLENNIUM: Final = units_later(0, 3000 - 1970, "year")
 ORDINARY_TIMES: Final = range(units_later(0, 1000 - 1970, "year"), _END_OF_MILLENNIUM)
@@ -105,6 +107,8 @@ class Step(NamedTuple):
     is_costly: bool = True
     """False for a cast or a truncation, which DuckDB and the planner see through."""
     can_overflow: bool = False
+    is_identity: bool = False
+    """Whether the result equals the operand for all `ORDINARY_TIMES` and all parameters."""
 
 
 class Inverter:
@@ -134,6 +138,10 @@ class Inverter:
         return steps if self.kind(node) in TIMES else None
 
     def _step(self, node: exp.Expr) -> Step | None:
+        found = numbering_of(node, self._date_part) if isinstance(node, exp.Add) else None
+        # A range needs a daily automatic rollup, but the number of a month needs a monthly one.
+        if found and found[0] == DAYS and self.kind(node) in _NUMBERS:
+            return Step(found[1], lambda threshold, _: first_day_from(threshold) - EPSILON)
         operands = [one for one in node.iter_expressions() if one.find(exp.Column)]
         if is_conditional(node) or (operands[1:] and self.kind(node) == INTEGER):
             return self.guard(node)
@@ -147,6 +155,21 @@ class Inverter:
         if kind in TIMES and inner in TIMES:
             return self._conversion(node, operands[0], kind, inner)
         return self._count(node, operands[0], inner) if kind in _NUMBERS else None
+
+    def _date_part(self, node: exp.Expr) -> tuple[str, exp.Expr] | None:
+        """Return the name of the date part that `node` equals for ordinary times, and its time."""
+        node = unparenthesized(node)
+        if is_conditional(node):
+            guard = self.guard(node)
+            return self._date_part(guard.operand) if guard and guard.is_identity else None
+        is_wide = _is_cast(node) and declared_type(node.args["to"]).name in WIDE_NUMBERS
+        if is_wide or (called(node) == "trunc" and has_only(node, "this")):
+            return self._date_part(node.this)
+        part = _part(node) or PART_NODES.get(type(node))
+        if not part or len(node.expressions) > 2:
+            return None
+        *_, time = node.iter_expressions()
+        return (part, time) if self.kind(time) in TIMES else None
 
     def constant(self, node: exp.Expr) -> Evaluator:
         """Compile a constant operand, which can read the clock."""
@@ -196,7 +219,7 @@ class Inverter:
                 _provided(agrees or is_beyond, threshold)
             return threshold
 
-        return Step(value, inverse, is_costly=False)
+        return Step(value, inverse, is_costly=False, is_identity=not (checks or limits))
 
     def _can_replace(self, node: exp.Expr, value: exp.Expr, checked: Container[int]) -> bool:
         """Return whether the rest of `node` neither rounds `value` nor is invalid.
@@ -232,6 +255,8 @@ class Inverter:
 
     def is_time(self, node: exp.Expr) -> bool:
         """Return whether `node` is a time column or a conversion of it."""
+        if called(node) == "date_trunc" and unit_of(node) in _LONG_UNITS:
+            node = node.this if has_only(node, "this", "unit") else node
         steps = self.steps(node) if self.kind(node) in TIMES and not is_conditional(node) else None
         return steps is not None and all(step.is_total for step in steps)
 

@@ -155,6 +155,30 @@ def test_random_conditions_select_the_same_rows(site: Site, seed: int) -> None:
     assert replaced > 40
 
 
+def test_sums_of_date_parts_select_the_same_rows(site: Site) -> None:
+    rng, replaced = random.Random(0), 0
+    sums = [
+        "({year} * 10000 + {month} * 100) + {day}", "{day} + 100 * {month} + {year} * 10000 - 1",
+        "{year} * 10000 + {month} * 10 + {day}", "{year} * 10000 + month(far) * 100 + {day}",
+    ]  # fmt: skip
+    parts = [
+        "{0}({1})", "CAST(trunc(extract({0} FROM {1})) AS INTEGER)", "date_part('{0}', {1})::DOUBLE",
+        "{0}({1})::DECIMAL(18,0)", "TRY_CAST({0}({1}) AS TINYINT)::INT", "coalesce({0}({1}), 0)",
+        "coalesce({0}({1}), CASE WHEN isinf(date_trunc('decade', {1})) THEN 0 END)",
+        "if({0}({1}) > 3, 1, {0}({1}))",
+    ]  # fmt: skip
+    for _ in range(500):
+        time, part = rng.choice(["ts", "tz", "d", "endless", "d - 1"]), rng.choice(parts)
+        x = "(" + rng.choice(sums).format(**{one: part.format(one, time) for one in UNITS}) + ")"
+        a, b = (rng.choice([literal_near(site, x, rng)] * 6 + NUMBERS[-4:]) for _ in "ab")
+        condition = rng.choice(CONDITIONS[:-2]).format(x=x, a=a, b=b)
+        sql = f"SELECT count(*), sum(k) FROM events WHERE {condition.replace('None', '2026')}"
+        if (new := rewritten(site, sql)) != sql:
+            replaced += 1
+            assert site.oracle.sql(new).fetchall() == site.oracle.sql(sql).fetchall(), (sql, new)
+    assert replaced > 40
+
+
 def test_special_cases_select_the_same_rows(site: Site) -> None:
     rng, replaced = random.Random(0), 0
     values = ["epoch_ms(ts)", "epoch_us(tz)", "(0 - epoch_ms(ts))", "epoch_ms(endless)"]
