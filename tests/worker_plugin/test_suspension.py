@@ -231,15 +231,19 @@ def race(host: Host, resumptions: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run queries, some with a part from their own executor, while it is being suspended."""
     monkeypatch.setattr(keeper_module, "_BUSY_SECONDS", 0.002)
     executor = host.add(suspend_after_ms=1)
-    source = Source(address=executor.address, ticket=host.ticket(executor, is_part=True))
-    part = Input(name="input_0", pieces=(Piece(alternatives=(source,)),), max_rows=1, max_bytes=99)
     resumed = []
+
+    def part() -> Input:
+        """Sign a new ticket each time, because a long race outlasts one."""
+        source = Source(address=executor.address, ticket=host.ticket(executor, is_part=True))
+        pieces = (Piece(alternatives=(source,)),)
+        return Input(name="input_0", pieces=pieces, max_rows=1, max_bytes=99)
 
     def run(number: int) -> None:
         for turn in itertools.count():
             if len(resumed) >= resumptions:
                 return
-            sql, inputs = ("FROM input_0", (part,)) if (turn + number) % 3 == 0 else ("", ())
+            sql, inputs = ("FROM input_0", (part(),)) if (turn + number) % 3 == 0 else ("", ())
             if host.query(executor, sql, inputs=inputs):
                 resumed.append(turn)
             time.sleep(turn % 7 * 0.004)
@@ -256,6 +260,7 @@ def test_no_query_fails_in_a_race_with_a_suspension(
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(600)
 def test_no_query_fails_in_many_races(either_host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     race(either_host, 1000, monkeypatch)
 
