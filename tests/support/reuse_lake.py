@@ -238,12 +238,14 @@ PAGE_ROLLUPS: Final = tuple(
 )
 ROLLUP_OF: Final = {
     "expression": "kinds",
+    "duration": "kinds",
+    "guarded filter": "quantities",
     "distinct": "customers",
     "percentile": "quantities",
     "attribute": "regions",
     "outer attribute": "regions",
 }
-"""The rollup that a kind must read. The other kinds may read a smaller, automatic rollup."""
+"""The rollup that each kind must read. The subquery can read any rollup of `sum(price)`."""
 BY_CALENDAR: Final = (
     "SELECT channel, sum(price) AS total FROM sales JOIN days ON CAST(ts AS DATE) = day "
     "WHERE {when} GROUP BY 1 ORDER BY 1"
@@ -281,7 +283,7 @@ def page(rng: random.Random, *, whole_days: bool = False) -> list[Tile]:
     is_partial = not whole_days and rng.random() < 0.3
     time = f"{rng.randrange(24):02}:{rng.randrange(60):02}" if is_partial else "00:00"
     when = f"ts >= '{start} {time}' AND ts < '{start + dt.timedelta(days=rng.randint(25, 900))}'"
-    # With this filter, no automatic rollup is smaller than the one in `ROLLUP_OF`.
+    # With this filter, most tiles can get no automatic rollup smaller than the declared one.
     when += " AND (channel IS NULL OR channel <> 'c2')"
     return [
         *(Tile(sql.format(when=when, t="ts")) for sql in _PAGE),
