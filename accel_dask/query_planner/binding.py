@@ -4,21 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.errors import QueryError
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.names import quoted_text
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import PlanContext
+from accel_dask.query_planner.prune.bounds import extremum_of
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.calls import is_in_aggregate
+from accel_dask.sql.constants import Evaluator, evaluator
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten
 from accel_dask.sql.frontends.duckdb.statement import Statement
-from accel_dask.sql.rewrites.constant_columns import constant_edits
+from accel_dask.sql.rewrites.constant_columns import constant_edits, parameterized_constants
 from accel_dask.sql.rewrites.enum_order import with_enum_order
-from accel_dask.sql.rewrites.pull_up import pulled_up
+from accel_dask.sql.rewrites.min_max import Extremum, min_max_edits
+from accel_dask.sql.rewrites.pull_up import Unsafe, pulled_up
 from accel_dask.sql.rewrites.session import session_edits
+from accel_dask.sql.tree import Edit, Values
 
 
 def bound_statement(
@@ -42,17 +50,15 @@ def bound_statement(
         values = tuple(one for one in parsed.literals if not is_in_aggregate(one.node))
         others = (one.number for one in parsed.literals if is_in_aggregate(one.node))
         parsed = replace(parsed, literals=values, fixed=tuple(sorted((*parsed.fixed, *others))))
-    fixed = parsed.fixed
     # Authorization has added the ENUM casts of a statement with views or grants, from the types
     # that the user can see. Elsewhere they depend on the labels that the statement compares.
     if not has_definitions and (cast := with_enum_order(parsed, routes, tenant, quota)):
-        parsed = replace(cast, fixed=(fixed := tuple(range(len(statement.fingerprint.literals)))))
+        parsed = replace(cast, fixed=tuple(range(len(statement.fingerprint.literals))))
     names = bound(parameterized(parsed), routes, has_definitions=has_definitions)
     if not has_definitions:  # Otherwise `accel_dask.access` has checked the visible columns.
         check_columns(names)
     if edits := [*session_edits(names, tenant), *constant_edits(names)]:
-        parsed = replace(rewritten(names.parsed, edits, tenant, quota), fixed=fixed)
-        names = bound(parsed, routes, has_definitions=has_definitions)
+        names = _edited(names, edits, context)
     return pulled_up(names, tenant, quota, context.routing)
 
 
@@ -64,3 +70,55 @@ def with_ctes_repeated(names: Names, context: PlanContext) -> Names:
     if not names.parsed.find_all(exp.CTE):
         return names
     return pulled_up(names, context.tenant, context.quota, context.routing, repeats=True)
+
+
+class StatisticsParameters(NamedTuple):
+    """The parameters that replace a statement's subqueries for a minimum or maximum."""
+
+    extrema: Sequence[Extremum]
+    constants: Sequence[Evaluator]
+    """The expressions that the subqueries compute from the parameters."""
+
+    def added_to(
+        self, values: Values, routes: Sequence[DatasetRoute]
+    ) -> tuple[Values, set[tuple[DatasetId, int]]] | None:
+        """Return `values` followed by these parameters, and the shards that they come from.
+
+        Return None if the subqueries must run, because a value is unknown or might cause an error.
+        """
+        extended, shards = [*values], set()
+        for table, column, is_max, _ in self.extrema:
+            if (found := extremum_of(routes[table], column, is_max=is_max)) is None:
+                return None
+            extended.append(quoted_text(found[0]))
+            shards.add((routes[table].dataset_id, found[1]))
+        return (extended, shards) if all(one(extended) for one in self.constants) else None
+
+
+def with_statistics(
+    names: Names, literals: int, context: PlanContext
+) -> tuple[Names, StatisticsParameters] | None:
+    """Apply `min_max_edits` to a statement with this number of `literals`, if a condition gains."""
+    if len(names.scans) < 2 or not names.bindings.is_complete:
+        return None
+    try:
+        edits, extrema = min_max_edits(names, literals)
+        if not edits:
+            return None
+        names = _edited(names, edits, context)
+        constants = [*map(evaluator, parameterized_constants(names.parsed))]
+        edits = [*constant_edits(names, ["''"] * literals + [one.example for one in extrema])]
+        if not edits:
+            return None
+        names = _edited(names, edits, context)
+        names = pulled_up(names, context.tenant, context.quota, context.routing)
+    except (QueryError, Unsafe):  # For example, the statement has become too long.
+        return None
+    return names, StatisticsParameters(extrema, constants)
+
+
+def _edited(names: Names, edits: Sequence[Edit], context: PlanContext) -> Names:
+    parsed = rewritten(names.parsed, edits, context.tenant, context.quota)
+    routes = resolve(parsed, context.tenant, context.routing)
+    parsed = replace(parsed, fixed=names.parsed.fixed)
+    return bound(parsed, routes, has_definitions=context.has_definitions)

@@ -8,13 +8,14 @@ chooses executors and prints their SQL.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from operator import attrgetter
 from typing import Final, NamedTuple, cast
 
+from msgspec import structs
 from sqlglot import exp
 
 from accel_dask.errors import LimitExceeded
@@ -24,7 +25,12 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import DATA_TABLE
-from accel_dask.query_planner.binding import bound_statement, with_ctes_repeated
+from accel_dask.query_planner.binding import (
+    StatisticsParameters,
+    bound_statement,
+    with_ctes_repeated,
+    with_statistics,
+)
 from accel_dask.query_planner.distribute.advice import Advice, advise
 from accel_dask.query_planner.distribute.limits import may_skip_parts
 from accel_dask.query_planner.distribute.split import Printer, RewriteRejected, distributable
@@ -78,8 +84,18 @@ def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
         NotResident: If one of its datasets has no epoch that is ready.
     """
     names = bound_statement(statement, context, stores_periods)
+    found = with_statistics(names, len(statement.fingerprint.literals), context)
+    return _compiled(names, context, found and (_compiled(found[0], context), found[1]))
+
+
+_WithStatistics = tuple["CompiledQuery", StatisticsParameters]
+
+
+def _compiled(
+    names: Names, context: PlanContext, statistics: _WithStatistics | None = None
+) -> CompiledQuery:
     repeated = with_ctes_repeated(names, context)
-    return CompiledQuery(names, None if repeated is names else CompiledQuery(repeated))
+    return CompiledQuery(names, None if repeated is names else CompiledQuery(repeated), statistics)
 
 
 class NeedsWholeStatement(Exception):
@@ -116,10 +132,16 @@ class _Reading(NamedTuple):
 class CompiledQuery:
     """A statement without the values of its parameters. Thread-safe."""
 
-    def __init__(self, names: Names, repeated: CompiledQuery | None = None) -> None:
-        """Compile `names`. `repeated` is the compilation of `with_ctes_repeated`, if it differs."""
-        self._repeated = repeated
-        self.nodes: Final[int] = len(names.parsed.nodes) + (repeated.nodes if repeated else 0)
+    def __init__(
+        self,
+        names: Names,
+        repeated: CompiledQuery | None = None,
+        statistics: _WithStatistics | None = None,
+    ) -> None:
+        """Compile `names`, given the compilations of `with_ctes_repeated` and `with_statistics`."""
+        self._repeated, self._statistics = repeated, statistics
+        others = filter(None, [repeated, statistics and statistics[0]])
+        self.nodes: Final[int] = len(names.parsed.nodes) + sum(one.nodes for one in others)
         """The size of the syntax trees."""
         workarounds, self._reasons = workaround_edits(names)
         self.names: Final = names.with_edits(workarounds) if workarounds else names
@@ -212,6 +234,8 @@ class CompiledQuery:
             NotResident: If no executor can run it at the moment.
             NeedsWholeStatement: If the filters in `arguments` must be compiled with the tile.
         """
+        if plan := self._plan_with_statistics(sql, arguments, routes, context, compile_lock):
+            return plan
         pruned, why_pruned = self.scans(routes, arguments, context)
         reading = self.reading(pruned, arguments, context, compile_lock)
         assert isinstance(reading, _Reading)
@@ -282,6 +306,29 @@ class CompiledQuery:
             candidate=self._tiles.candidate(printer, run, values, assignment, context),
         )
 
+    def _plan_with_statistics(
+        self,
+        sql: str,
+        arguments: Arguments,
+        routes: Sequence[DatasetRoute],
+        context: PlanContext,
+        compile_lock: LockProvider,
+    ) -> QueryPlan | None:
+        """Return a plan without the subqueries whose results are in the statistics, if possible."""
+        # Statistics are stored aggregates like rollups, so verification must not use them either.
+        if self._statistics is None or context.only or not context.use_rollups:
+            return None
+        query, parameters = self._statistics
+        found, remaining = parameters.added_to(arguments.values, routes), query.routes(context)
+        if found is None or remaining is None:
+            return None
+        values, shards = found
+        plan = query.plan(sql, arguments._replace(values=values), remaining, context, compile_lock)
+        own = {routes[table].dataset_id: routes[table] for table in self._first_tables}
+        datasets = (_depending_on(shards, used, own[used.dataset_id]) for used in plan.datasets)
+        reasons = Notes(lambda: ("a subquery's min or max is read from statistics", *plan.reasons))
+        return replace(plan, datasets=(*datasets,), routes=(*own.values(),), reasons=reasons)
+
     def reading(
         self,
         scans: list[Scan],
@@ -344,6 +391,14 @@ class CompiledQuery:
             return Printer(self.names, self._rollups.edits(chosen) if chosen else [], columns)
 
         return self._printers.compute(key, compile_lock, compile_printer)
+
+
+def _depending_on(
+    shards: Set[tuple[DatasetId, int]], used: UsedDataset, source: DatasetRoute
+) -> UsedDataset:
+    """Add `shards` to `used.content`, so that a cached result expires when one is replaced."""
+    added = {source.shards[n].shard_id for dataset, n in shards if dataset == used.dataset_id}
+    return structs.replace(used, content=(*used.content, *sorted(added.difference(used.content))))
 
 
 def _used(

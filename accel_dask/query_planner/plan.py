@@ -153,7 +153,7 @@ class UsedDataset(Struct, frozen=True, kw_only=True):
     same_rows_as: EpochNumber | None = None
     """See `Epoch.same_rows_as`."""
     content: tuple[ShardId, ...] = ()
-    """The dataset's shards that remain after pruning.
+    """The dataset's shards that remain after pruning, or whose statistics replace a subquery.
 
     A shard is listed even if the query reads the shard's rollup instead of its rows.
     """

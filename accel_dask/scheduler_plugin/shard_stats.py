@@ -55,7 +55,9 @@ def summary_stats(tasks: Sequence[LoadTask]) -> tuple[tuple[ColumnStats, ...], .
     If they do not all fit, the same columns are omitted for every task.
     """
     left = min(MAX_STATS_BYTES, MAX_EPOCH_BYTES - fixed_bytes(tasks))
-    return _fitting([task.stats for task in tasks], left, tasks[0].sort_by if tasks else ())
+    # A partition's value need not occur in the shard, because all its rows can have been deleted.
+    bounds = [[replace(s, exact=False) if s.exact else s for s in task.stats] for task in tasks]
+    return _fitting(bounds, left, tasks[0].sort_by if tasks else ())
 
 
 def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> Epoch:

@@ -9,6 +9,7 @@ from simulated_world import World, make_dataset, shard_task
 
 from accel_dask.metastore.base import MAX_REQUEST_BYTES
 from accel_dask.model.codec import encode
+from accel_dask.model.datasets.bounds import shortened
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.snapshot import (
@@ -59,6 +60,13 @@ def wide(index: int, columns: int) -> list[ColumnStats]:
 def test_a_narrow_epoch_keeps_the_statistics_of_all_its_columns() -> None:
     tasks = [task(index, wide(index, 8)) for index in range(20)]
     assert summary_stats(tasks) == tuple(one.stats for one in tasks)
+
+
+def test_source_bounds_do_not_count_as_values_that_occur() -> None:
+    ((stats,),) = summary_stats(
+        [task(0, [ColumnStats(name="a", lower="x", upper="x", exact=True)])]
+    )
+    assert (stats.upper, stats.exact) == ("x", False)
 
 
 def test_a_wide_epoch_keeps_its_sort_columns_and_those_that_differ_most() -> None:
@@ -131,7 +139,8 @@ def test_truncated_bounds_are_still_valid() -> None:
         assert stats.upper is None or stats.upper >= high
         assert len(stats.lower or "") < 60
         assert len(stats.upper or "") < 60
-        assert stats.exact is (low == "a" and high == "b")
+    are_exact = [shortened(one.stats[0], 48).exact for one in tasks]
+    assert are_exact == [case == ("a", "b") for case in cases]
     uppers = [stats.upper for (stats,) in summary_stats(tasks)]
     assert uppers == [
         "x" * 47 + "y",

@@ -266,6 +266,7 @@ def favorites(rng: random.Random) -> list[Tile]:
         *(Tile(_TILES[0].format(when=f"part = 0 AND store = {store}")) for store in (1, 2)),
         Tile(_TILES[1].format(when="ts >= current_date - 25")),
         Tile(_TILES[1].format(when="ts >= (SELECT min(day) + 2 FROM days WHERE period = 0)")),
+        Tile(_TILES[1].format(when="tz < (SELECT max(tz) FROM sales) - INTERVAL 25 DAY")),
         Tile(NO_SHARD),
         Tile(BY_CALENDAR.format(when="period = 0")),
     ]

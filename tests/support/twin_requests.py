@@ -49,6 +49,9 @@ _GRAMMAR: Final = {
         dpm SELECT ward FROM {table} t WHERE {filter} EXCEPT SELECT ward FROM wards w WHERE {ward}
         dpm SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t) s WHERE {hidden} > {label}
         d!  SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t WHERE fee > {count}) wrapped
+        dpm SELECT {measure} AS a FROM {table} t WHERE day = (SELECT max(day) FROM {table})
+        d!  SELECT count(*) AS n FROM notes WHERE day > (SELECT max({hidden}) FROM notes)
+        dpm SELECT {measure} AS a FROM notes t WHERE id > (SELECT min(id) + {count} FROM notes)
         d!  WITH p AS (SELECT DATE '2000-01-01' AS {hidden}) SELECT count(*) AS n FROM {table} t, p WHERE day > {hidden}
         dpm SELECT {measure} AS a FROM {table} t WHERE {filter} AND (1 = 1 OR {filter}) AND (0 = 1 OR {filter})
         dpm SELECT {measure} AS a FROM (SELECT * FROM {table} t ORDER BY day) t WHERE {filter}

@@ -88,6 +88,20 @@ def value_range(
     return (low, high) if isinstance(low, int) and isinstance(high, int) else None
 
 
+def extremum_of(route: DatasetRoute, column: int, *, is_max: bool) -> tuple[str, int] | None:
+    """Return the minimum or maximum of an integer or time column, and a shard that has the value.
+
+    Return None unless the value was measured in that shard, and no other shard can exceed it.
+    """
+    bounds = bounds_of(route, column)
+    ends = bounds.uppers if is_max else bounds.lowers
+    if not ends or not isinstance(end := max(ends) if is_max else min(ends), int):
+        return None
+    stats = _stats_of(route.shards[index := ends.index(end)], route.columns[column].name, column)
+    value = stats and stats.exact and (stats.upper if is_max else stats.lower)
+    return (value, index) if value else None
+
+
 def in_shards(table: int, route: DatasetRoute, operand: Operand) -> Bounds | None:
     """Return the bounds of `operand` in the shards of `table`, or None if it is in another one."""
     for place in operand.places:

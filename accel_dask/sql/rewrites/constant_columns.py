@@ -4,8 +4,8 @@ In `WITH p AS (SELECT DATE '2026-03-01' AS since) SELECT ... FROM t, p WHERE t.d
 condition becomes `t.day >= DATE '2026-03-01'`. It can then prune shards and select the buckets of a
 rollup. `(SELECT since FROM p)` is replaced too. The join stays.
 
-Only times are propagated, because DuckDB casts a string or number literal more freely than a column
-with the same value.
+Only times and the integers of `min_max` are propagated, because DuckDB casts a string or number
+literal more freely than a column with the same value.
 """
 
 from __future__ import annotations
@@ -16,26 +16,47 @@ from sqlglot import exp
 
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql
-from accel_dask.sql.constants import TIMES, constant_of, is_constant
+from accel_dask.sql.constants import TIMES, constant_of, is_constant, operands_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.nodes import bare, clauses_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.inlining import body_of, can_replace
-from accel_dask.sql.tree import Edit, span_of
+from accel_dask.sql.tree import Edit, ParsedQuery, Values, parameter_of, span_of
 
 
-def constant_edits(names: Names) -> Iterator[Edit]:
-    """Yield the edits that replace columns and scalar subqueries in conditions with their times."""
+def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
+    """Yield the edits that replace columns and scalar subqueries in conditions with their values.
+
+    Given `examples` of the parameters, the `parameterized_constants` are propagated too. The result
+    may then run only with parameters for which all of those can be evaluated.
+    """
     parsed = names.parsed
     if not names.bindings.is_complete or not any(map(_is_constant, parsed.find_all(exp.Select))):
         return
     for node in filter(_is_in_condition, parsed.find_all(exp.Column, exp.Subquery)):
         value = _of_column(node, names) if isinstance(node, exp.Column) else _selected(node, names)
         # A constant that can be evaluated cannot fail, so it reveals nothing about hidden rows.
-        time = constant_of(value) if value else None
-        if time and time.kind in TIMES and (old := span_of(node)) and (new := span_of(value)):
+        if value is None or (found := constant_of(value, examples)) is None:
+            continue
+        is_typed = found.kind in TIMES or (found.kind == "integer" and _has_parameter(value))
+        if is_typed and (old := span_of(node)) and (new := span_of(value)):
             sql = Sql("({})", SplicedText(parsed, ()).cut(*new))
             yield Edit(start=old[0], end=old[1], replacement=sql)
+
+
+def parameterized_constants(parsed: ParsedQuery) -> list[exp.Expr]:
+    """Return the expressions with parameters that CTEs and subqueries define as constants."""
+    selects = filter(_is_constant, parsed.find_all(exp.Select))
+    return [bare(item) for one in selects for item in one.expressions if _has_parameter(item)]
+
+
+def must_keep_text(node: exp.Expr) -> bool:
+    """Return whether `node` might be part of a column's name, or of a copy of a grouping key."""
+    return is_part_of_name(node) or _may_be_key(node)
+
+
+def _has_parameter(node: exp.Expr) -> bool:
+    return any(parameter_of(one) is not None for one in node.find_all(exp.Literal))
 
 
 def _is_constant(select: exp.Expr) -> bool:
@@ -51,13 +72,11 @@ def _is_in_condition(node: exp.Expr) -> bool:
     clause = node.find_ancestor(exp.Where, exp.Join, exp.Select, exp.Lambda)
     # An ASOF join needs a column on each side.
     is_condition = isinstance(clause, exp.Where | exp.Join) and not clause.args.get("method")
-    is_operand = isinstance(node.parent, exp.Binary | exp.Between | exp.Cast | exp.Paren)
-    is_filter = isinstance(clause and clause.parent, exp.Filter)
-    return (
-        is_condition
-        and is_operand
-        and not (is_filter or is_part_of_name(node) or _may_be_key(node))
+    is_operand = isinstance(node.parent, exp.Binary | exp.Between | exp.Cast | exp.Paren) or any(
+        one is node for one in (node.parent and operands_of(node.parent)) or ()
     )
+    is_filter = isinstance(clause and clause.parent, exp.Filter)
+    return is_condition and is_operand and not (is_filter or must_keep_text(node))
 
 
 def _may_be_key(node: exp.Expr) -> bool:

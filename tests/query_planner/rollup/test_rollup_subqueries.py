@@ -188,15 +188,15 @@ LAST = "(SELECT max(sold) - 11 FROM sales)"
         (f"WHERE started < {LAST}::TIMESTAMPTZ + INTERVAL '1 day'", True),
         (f"WHERE started < {LAST} + INTERVAL 1.01 DAY", True),
         (f"WHERE started < {LAST} + INTERVAL '1.01' DAY", True),
-        ("WHERE started >= (SELECT date_trunc('day', max(started)) AS d FROM requests)", True),
+        ("WHERE started >= (SELECT date_trunc('day', max(started)) AS d FROM requests WHERE service = 1)", True),
         ("JOIN (SELECT DISTINCT sold FROM sales) d ON started >= sold AND started < sold + 7", True),
         (f"WHERE started > {LAST}", False),
         (f"WHERE {LAST} >= started", False),
         (f"WHERE started < {LAST} + INTERVAL '1.01 days'", False),
         (f"WHERE started < {LAST} + INTERVAL '1 day 5 minutes'", False),
         (f"WHERE started < {LAST} + TIME '10:30'", False),
-        ("WHERE started >= (SELECT date_trunc('minute', max(started)) FROM requests)", False),
-        ("WHERE started >= (SELECT max(started) - INTERVAL 1 DAY FROM requests)", False),
+        ("WHERE started >= (SELECT date_trunc('minute', max(started)) FROM requests WHERE service = 1)", False),
+        ("WHERE started >= (SELECT max(started) - INTERVAL 1 DAY FROM requests WHERE service = 1)", False),
     ],
 )  # fmt: skip
 def test_period_from_a_subquery_or_join_reads_a_rollup_if_it_has_whole_days(
