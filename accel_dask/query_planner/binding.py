@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -23,6 +24,7 @@ from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.constant_columns import constant_edits, parameterized_constants
 from accel_dask.sql.rewrites.enum_order import with_enum_order
+from accel_dask.sql.rewrites.implied_periods import period_edits
 from accel_dask.sql.rewrites.min_max import Extremum, min_max_edits
 from accel_dask.sql.rewrites.pull_up import Unsafe, pulled_up
 from accel_dask.sql.rewrites.session import session_edits
@@ -59,7 +61,11 @@ def bound_statement(
         check_columns(names)
     if edits := [*session_edits(names, tenant), *constant_edits(names)]:
         names = _edited(names, edits, context)
-    return pulled_up(names, tenant, quota, context.routing)
+    names = pulled_up(names, tenant, quota, context.routing)
+    if edits := [*period_edits(names)]:
+        with suppress(QueryError):  # For example, the statement has become too long.
+            return _edited(names, edits, context)
+    return names
 
 
 def with_ctes_repeated(names: Names, context: PlanContext) -> Names:

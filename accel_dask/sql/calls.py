@@ -89,6 +89,14 @@ def distinct_argument(call: exp.Expr) -> exp.Expr | None:
             return None
 
 
+def is_sorted_set(function: exp.Expr) -> bool:
+    """Return whether `function` is `list` or `string_agg` of `DISTINCT x ORDER BY x`."""
+    match function.this if isinstance(function, exp.ArrayAgg | exp.GroupConcat) else None:
+        case exp.Order(this=exp.Distinct(expressions=[value]), expressions=[key]):
+            return bool(key.this == value)
+    return False
+
+
 def _written_arguments(call: exp.Expr) -> tuple[Function | None, list[exp.Expr]]:
     # IGNORE NULLS and WITHIN GROUP have no name, so a call with either of them has no row here.
     row = FUNCTIONS.get(called(without_filter(call)))

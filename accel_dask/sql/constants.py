@@ -252,7 +252,7 @@ def _compiled(node: exp.Expr, options: _Options) -> _Compiled | Constant:
         return _compiled_literal(node, number_of(node))
     if with_clock and (kind := CLOCK_KINDS.get(called(node))) and not any(node.iter_expressions()):
         return lambda values: _as_time(kind, Constant(TIMESTAMPTZ, int(values[-1])))
-    function, operands = _operation(node) or (_selection(node) if with_clock else _unknown())
+    function, operands = operation_of(node) or (_selection(node) if with_clock else _unknown())
     parts = [_compiled(operand, options) for operand in operands]
     if zones and (conversion := conversion_of(node)) and conversion[0].upper() != "UTC":
         function = partial(_converted, zones(conversion[0]) or _unknown())
@@ -314,7 +314,7 @@ def operands_of(node: exp.Expr) -> Sequence[exp.Expr] | None:
 
     Units, formats, time zones and types are part of the operation and do not count as operands.
     """
-    operation = _operation(node)
+    operation = operation_of(node)
     return None if operation is None else operation[1]
 
 
@@ -345,7 +345,7 @@ def _compiled_literal(node: exp.Literal, number: int | None) -> _Compiled | Cons
     return lambda values: convert(DUCKDB.value(values[number]))
 
 
-def _operation(node: exp.Expr) -> _Operation | None:
+def operation_of(node: exp.Expr) -> _Operation | None:
     """Return how to compute `node`, or None if it is not a supported operator or function."""
     # sqlglot adds the argument `scale` to tell `epoch_ms` from `to_timestamp`.
     operands = [part for part in node.iter_expressions() if part.arg_key != "scale"]

@@ -86,6 +86,20 @@ def own_select(table: exp.Expr) -> exp.Select | None:
     return None
 
 
+def is_read_as_set(select: exp.Expr) -> bool:
+    """Return whether the statement's result is the same without the duplicate rows of `select`."""
+    node = select
+    if isinstance(select.parent, exp.Subquery) and has_only(select.parent, "this"):
+        node = select.parent
+    reader = node.parent
+    if clauses_of(select, "limit", "offset"):
+        return isinstance(reader, exp.Exists) and limit_of(select) == 1
+    if isinstance(reader, exp.SetOperation):
+        return bool(reader.args.get("distinct"))
+    is_in = isinstance(reader, exp.In) and node.arg_key == "query"
+    return is_in or isinstance(reader, exp.Exists | exp.Any | exp.All)
+
+
 def own_nodes(node: exp.Expr) -> list[exp.Expr]:
     """Return `node` and its descendants, excluding subqueries."""
     found, pending = [node], [*filter(None, node.args.values())]

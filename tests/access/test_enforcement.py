@@ -351,7 +351,10 @@ def test_need_for_an_automatic_rollup_includes_the_column_of_the_policy(
     site.receipt()  # The gateway processes finished queries before it returns a receipt.
     context = PlanContext(tenant=TENANT, routing=site.app.routing.current())
     one, other = (
-        found.requirement for plan in plans[-2:] for found in requirements_of(plan.sql, context)
+        found.requirement
+        for plan in plans[-2:]
+        for found in requirements_of(plan.sql, context)
+        if found.dataset.name == "orders"
     )
     assert one == other
     assert {dimension.column for dimension in one.dimensions} == {"paid", *columns}

@@ -47,6 +47,7 @@ REWRITES = {
     "rewrites/inlining: the condition of a subquery": r'"wrapped"\."fee" > ',
     "rewrites/pull_up: a subquery that is pulled up": r'max\("wrapped"\."region"\)',
     "rewrites/constant_columns: a time from a CTE": r"> \(DATE '2000-01-01'\)",
+    "rewrites/implied_periods: the bounds of a list": r"<= CAST\('2026-03-09' AS DATE\)",
     "rewrites/min_max: a maximum from statistics": r"min or max is read from statistics",
     "rewrites/optional_filters: a filter that is off": r"AND \(true\)",
     "rewrites/session_zone: the session's time zone": r"Asia/Tokyo",

@@ -52,6 +52,9 @@ _GRAMMAR: Final = {
         dpm SELECT {measure} AS a FROM {table} t WHERE day = (SELECT max(day) FROM {table})
         d!  SELECT count(*) AS n FROM notes WHERE day > (SELECT max({hidden}) FROM notes)
         dpm SELECT {measure} AS a FROM notes t WHERE id > (SELECT min(id) + {count} FROM notes)
+        dp  SELECT d, {measure} AS a FROM (VALUES (DATE '2026-03-02'), (DATE '2026-03-09')) g(d) LEFT JOIN {table} t ON day = d GROUP BY 1
+        dpm SELECT ward, (SELECT {stored} FROM visits t WHERE region = w.name AND {period}) AS a FROM wards w
+        d!  SELECT count(*) AS n FROM (SELECT 'EU' AS {hidden}) w WHERE EXISTS (SELECT * FROM visits WHERE region = {hidden})
         d!  WITH p AS (SELECT DATE '2000-01-01' AS {hidden}) SELECT count(*) AS n FROM {table} t, p WHERE day > {hidden}
         dpm SELECT {measure} AS a FROM {table} t WHERE {filter} AND (1 = 1 OR {filter}) AND (0 = 1 OR {filter})
         dpm SELECT {measure} AS a FROM (SELECT * FROM {table} t ORDER BY day) t WHERE {filter}

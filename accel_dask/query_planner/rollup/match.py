@@ -6,6 +6,8 @@ computable from the rollup's measures. Second, every column outside an aggregate
 dimension, or be inside an expression that is one. Columns keep their names in the rollup, so only
 the aggregates and those expressions are rewritten. The rest of the SQL text is preserved.
 
+A subquery whose duplicates do not matter, as after IN or EXISTS, is treated like SELECT DISTINCT.
+
 If the SELECT joins other tables, their columns are treated as additional columns of the rollup's
 rows. The join keys must be dimensions. A row of NULLs that an outer join adds stands for one row.
 """
@@ -34,6 +36,7 @@ from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
 from accel_dask.query_planner.rollup.periods import TimeUses
+from accel_dask.sql.bind.binder import reads_no_columns
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
@@ -41,6 +44,7 @@ from accel_dask.sql.calls import (
     calls_in,
     distinct_argument,
     is_aggregate,
+    is_sorted_set,
     plain_arguments,
     row_of,
     without_filter,
@@ -55,7 +59,15 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
-from accel_dask.sql.nodes import clauses_of, may_be_opaque, opaque_part, own_nodes
+from accel_dask.sql.nodes import (
+    bare,
+    clauses_of,
+    has_only,
+    is_read_as_set,
+    may_be_opaque,
+    opaque_part,
+    own_nodes,
+)
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit, called
@@ -195,7 +207,7 @@ class RollupMatch:
         is_grouped = bool(self._calls) or self._has_grouping()
         if not is_grouped and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
-        if not (is_grouped or clauses_of(select, "having", "distinct")):
+        if not (is_grouped or clauses_of(select, "having", "distinct") or is_read_as_set(select)):
             raise NoMatch("the query returns individual rows rather than groups", _AGGREGATE)
 
     def edits(self, rollup: RollupTable) -> list[Edit]:
@@ -205,7 +217,8 @@ class RollupMatch:
             NoMatch: If the result could differ.
         """
         dimensions = {folded(column.name): found for found, column in rollup.dimensions}
-        for alias in self._scope.aliases.difference(self._whole_fact.columns):
+        outer = (folded(column.parts[0].name) for column in self._outer_columns.values())
+        for alias in self._scope.aliases.union(outer).difference(self._whole_fact.columns):
             # The column would take precedence, and the user might not be allowed to see it.
             if any(alias == folded(column.name) for column in rollup.columns):
                 raise NoMatch("an alias has the name of a column of the rollup")
@@ -216,7 +229,9 @@ class RollupMatch:
         fact = Fact(name, columns, dimensions, dict(rollup.measures), self._is_optional)
         edits = [edit for call in self._calls if (edit := self._rewritten(call, fact)) is not None]
         edits += self.computed.edits(outside=edits)
-        return edits + list(self._names(edits))
+        spans = map(self._span, self._unread_items)
+        unread = (Edit(start=start, end=end, replacement="(1)") for start, end in spans)
+        return [*edits, *self._names(edits), *unread]
 
     def matches(self, rollup: RollupTable) -> bool:
         """Return whether the SELECT can read `rollup`."""
@@ -292,7 +307,7 @@ class RollupMatch:
     def _check_node(self, node: exp.Expr) -> None:
         if isinstance(node, _REFUSED):
             raise NoMatch(f"the query uses {type(node).__name__.upper()}")
-        if isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
+        if isinstance(node, exp.Star) and not (has_only(node) and reads_no_columns(node)):
             if self._select.args.get("offset") and not self._select.args.get("limit"):
                 raise NoMatch(
                     "the table is read in a subquery with OFFSET, which is also the barrier "
@@ -351,15 +366,34 @@ class RollupMatch:
     @cached_property
     def _grouped_columns(self) -> list[exp.Column]:
         """The column references outside aggregates. The list is the same for every rollup."""
-        items = self._bound.bindings.item_names
+        items = {*self._bound.bindings.item_names, *map(id, self._unread_items)}
         nodes = [node for part in self._parts() for node in calls_and_columns(part, items)]
         return [node for node in nodes if isinstance(node, exp.Column)]
+
+    @cached_property
+    def _unread_items(self) -> list[exp.Expr]:
+        """The columns in the select list of an EXISTS, whose values have no effect."""
+        select, scope = self._select, self._scope
+        if not isinstance(select.parent, exp.Exists) or self._calls:
+            return []
+        is_plain = has_only(select, "expressions", "from_", "joins", "where", "limit")
+        names = (folded(column.parts[0].name) for column in select.find_all(exp.Column))
+        items = select.expressions if is_plain and scope.aliases.isdisjoint(names) else ()
+        return [item for item in items if scope.resolve(bare(item)) and scope.column(bare(item))]
+
+    @cached_property
+    def _outer_columns(self) -> dict[int, exp.Column]:
+        """The references to enclosing SELECTs in WHERE and ON, by ID. They act as constants."""
+        clauses = clauses_of(self._select, "joins", "where") if self._has_subqueries else ()
+        nodes = (one for part in clauses for one in own_nodes(part) if isinstance(one, exp.Column))
+        keys = ((node, self._bound.bindings.find(node)) for node in nodes)
+        return {id(node): node for node, key in keys if key and key[0] not in self._scope.sources}
 
     def _check_column(self, column: exp.Column, fact: Fact) -> None:
         found = self._scope.resolve(column)
         if found is None:
-            is_alias = self._scope.is_alias(column)
-            if not is_alias or not self._scope.is_known:
+            is_known = self._scope.is_alias(column) or id(column) in self._outer_columns
+            if not is_known or not self._scope.is_known:
                 raise NoMatch(f"the name {column.name} cannot be resolved")
             return
         name = found[1]
@@ -388,6 +422,9 @@ class RollupMatch:
             raise NoMatch("an aggregate contains a subquery")
         if percentile := percentile_of(call, self._bound.type_of):
             return self._from_counts(call, percentile, fact)
+        if is_sorted_set(function):
+            self._check_inside(call, fact)
+            return None
         arguments, distinct = plain_arguments(call), distinct_argument(function)
         if arguments is None and distinct is None:
             raise NoMatch(f"{row.name} has additional arguments or modifiers")

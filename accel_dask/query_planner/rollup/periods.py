@@ -26,6 +26,7 @@ from accel_dask.model.datasets.time_grains import (
 from accel_dask.model.names import folded
 from accel_dask.query_planner.prune.bounds import bounds_of, value_range
 from accel_dask.query_planner.rollup.grains import BucketProof, TimeRange
+from accel_dask.sql.bind.known_values import KnownValues
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import kind_of
@@ -111,6 +112,7 @@ class TimeUses:
         self._text = text
         self._names = names
         self._scope = scope
+        self._known = KnownValues(names)
         self._aliases = names.bindings.item_names
         self._proofs: dict[tuple[str, str], BucketProof] = {}
         self._column_limits: dict[str, tuple[Limit, ...]] = {}
@@ -122,7 +124,7 @@ class TimeUses:
 
     def is_compared(self, column: exp.Column) -> bool:
         """Return whether `column` is compared with the start or end of a period."""
-        return bool(self._limits_of(column)) or self._is_split_at_midnight(column)
+        return bool(self._limits_of(column)) or self._is_split_between(column, "minute")
 
     def limits(self, name: str) -> tuple[Limit, ...]:
         """Return the constants that the SELECT compares the time column `name` with."""
@@ -147,13 +149,13 @@ class TimeUses:
             times = era(self._scan, self._index(column.name))
             is_column = partial(self._is_column, column.name)
             self._proofs[key] = BucketProof(grain, self._names, is_column, times)
-        is_aligned = grain in UNIFORM_GRAINS and self._is_split_at_midnight(column)
-        return is_aligned or self._proofs[key].covers(column)
+        return self._is_split_between(column, grain) or self._proofs[key].covers(column)
 
-    def _is_split_at_midnight(self, column: exp.Column) -> bool:
-        """Return whether `column` is compared as in `ts >= day` or `ts < day`.
+    def _is_split_between(self, column: exp.Column, grain: str) -> bool:
+        """Return whether `column` is in `ts >= x` or `ts < x`, and `x` starts a bucket of `grain`.
 
-        The day can come from the clock, a subquery or a joined table, and need not be known.
+        `x` can come from a series. A day can also come from the clock, a subquery or a joined
+        table, and need not be known.
         """
         parent = column.parent
         if isinstance(parent, exp.GTE | exp.LT) and parent.this is column:
@@ -165,8 +167,12 @@ class TimeUses:
         # A comparison within one row makes a smaller rollup if it is stored as an expression.
         table, _ = self._key(column.name)
         parts = limit.walk(prune=lambda node: isinstance(node, exp.Query))
-        is_own = any(key and key[0] == table for key in map(self._scope.resolve, parts))
-        return not is_own and _is_midnight(limit, self._names)
+        if any(key and key[0] == table for key in map(self._scope.resolve, parts)):
+            return False
+        if grain in UNIFORM_GRAINS and _is_midnight(limit, self._names):
+            return True
+        times = [int(time.value) for time in self._known.times(limit)]
+        return bool(times) and all(_bucket_start(at, grain) == at for at in times)
 
     def _index(self, name: str) -> int:
         return [folded(column.name) for column in self._scan.route.columns].index(folded(name))
@@ -372,11 +378,13 @@ def _is_days(node: exp.Expr) -> bool:
 
 def _bucket(at: int, grain: str) -> tuple[int, int]:
     """Return the start and the end of the bucket that contains the instant `at`."""
-    length = GRAIN_SECONDS[grain] * SECOND
-    if grain in UNIFORM_GRAINS:
-        return at - at % length, at - at % length + length
-    start = truncated(at, grain)
-    return start, truncated(start + length, grain)
+    start = _bucket_start(at, grain)
+    return start, _bucket_start(start + GRAIN_SECONDS[grain] * SECOND, grain)
+
+
+def _bucket_start(at: int, grain: str) -> int:
+    is_uniform = grain in UNIFORM_GRAINS
+    return at - at % (GRAIN_SECONDS[grain] * SECOND) if is_uniform else truncated(at, grain)
 
 
 def _literal(at: int) -> str:

@@ -268,6 +268,8 @@ class _Requirements(RollupMatch):
         select = self._select
         if not isinstance(select.parent, exp.CTE | exp.Subquery) or select.args.get("limit"):
             return frozenset()
+        if not (self._calls or clauses_of(select, "group", "distinct")):
+            return frozenset()
         items = map(bare, clauses_of(select, "expressions"))
         nodes = [*items, *(one for by in clauses_of(select, "group") for one in by.expressions)]
         found = filter(None, (self._own_column(node, self._whole_fact) for node in nodes))

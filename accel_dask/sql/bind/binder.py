@@ -369,7 +369,7 @@ class _Binder:
             elif isinstance(part, exp.Query):
                 with self._with_outer(joined):
                     self._query(part)
-            elif not _reads_no_columns(part):
+            elif not reads_no_columns(part):
                 self._use_all_columns(joined)
 
     @contextmanager
@@ -659,7 +659,7 @@ def _sampled(joined: Joined, node: exp.Expr) -> Joined:
     return replace(joined, members=joined.blocked())
 
 
-def _reads_no_columns(star: exp.Expr) -> bool:
+def reads_no_columns(star: exp.Expr) -> bool:
     """Return whether a star reads no columns, as in `count(*)` and `EXISTS (SELECT * ...)`."""
     if not isinstance(star, exp.Star):
         return False

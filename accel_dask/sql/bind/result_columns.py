@@ -84,8 +84,8 @@ def generated(source: exp.Expr) -> Output:
     """
     rows = source if isinstance(source, exp.Values) else source.this
     if isinstance(rows, exp.Values):
-        width = len(rows.expressions[0].expressions) if rows.expressions else 0
-        return output_of(OutputColumn.named(f"col{place}") for place in range(width))
+        columns = enumerate(zip(*(row.expressions for row in rows.expressions), strict=False))
+        return output_of(OutputColumn.named(f"col{n}")._replace(generators=x) for n, x in columns)
     function, alias = called(rows), folded(source.alias)
     if source.args.get("ordinality"):
         is_named = len(source.alias_column_names) == 2
@@ -93,7 +93,8 @@ def generated(source: exp.Expr) -> Output:
     # In `FROM range(3) AS r`, the column can be referred to as either `r` or `range`.
     words = source.root().find_all(exp.Identifier) if alias else ()
     has_one_name = all(folded(word.name) != function or is_series(word.parent) for word in words)
-    return Output((OutputColumn.named(source.alias or function),), is_complete=has_one_name)
+    column = OutputColumn.named(source.alias or function)._replace(generators=(source,))
+    return Output((column,), is_complete=has_one_name)
 
 
 def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
@@ -126,6 +127,7 @@ def _union_column(first: OutputColumn, second: OutputColumn) -> OutputColumn:
     is_known = bool(first.origins and second.origins)
     return first._replace(
         is_field=False,
+        generators=(),
         origins=(*first.origins, *second.origins) if is_known else (),
         expressions=expressions,
         copy_of=(*first.copy_of, *second.copy_of) if first.copy_of and second.copy_of else (),
@@ -172,7 +174,8 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types, may_expand: bool) 
     if unnested is not None and _may_be_several(unnested, types):
         return UNKNOWN_OUTPUT
     column = OutputColumn(folded(name), expressions=(inner,), spelling=name)
-    return Output((column,), is_complete=unnested is None and (is_plain or bool(name)))
+    is_single = unnested is None or is_series(unnested.this)
+    return Output((column,), is_complete=is_single and (is_plain or bool(name)))
 
 
 def _may_be_several(unnested: exp.Expr, types: Types) -> bool:

@@ -114,6 +114,8 @@ class OutputColumn(NamedTuple):
     """
     spelling: str = ""
     """The name with its original letter case, as DuckDB shows it, or '' if that is unknown."""
+    generators: tuple[exp.Expr, ...] = ()
+    """The series in FROM, or the items of a VALUES list, that the column is a copy of."""
 
     @classmethod
     def named(cls, spelling: str, kind: Type = UNKNOWN, origins: Origins = ()) -> OutputColumn:
@@ -434,7 +436,7 @@ class Joined:
         taken = key[0].columns.get(key[1], OutputColumn())
         return OutputColumn(
             name, type_of(key), origins, expressions=taken.expressions, copy_of=taken.copy_of,
-            spelling=spelling,
+            spelling=spelling, generators=taken.generators,
         )  # fmt: skip
 
     def spelling_of(self, column: exp.Column) -> str:

@@ -378,12 +378,13 @@ def _time(evaluate: Evaluator, values: Values) -> Sequence[Term] | None:
 def _written(column: str, terms: Sequence[Term]) -> str:
     """Return the conditions `terms` on `column`, or only their time if there is no column."""
     if not column:
-        return _literal(terms[0][1])
-    conditions = [Sql("{} {} {}", column, operator, _literal(time)) for operator, time in terms]
+        return time_literal(terms[0][1])
+    conditions = [Sql("{} {} {}", column, operator, time_literal(time)) for operator, time in terms]
     return Sql("({})", joined(" AND ", conditions))
 
 
-def _literal(time: Constant) -> str:
+def time_literal(time: Constant) -> str:
+    """Return the SQL of a date or timestamp, with its type."""
     at = datetime_of(int(time.value))
     text = at.date().isoformat() if time.kind == DATE else at.isoformat(" ")
     zone = "+00" if time.kind == TIMESTAMPTZ else ""

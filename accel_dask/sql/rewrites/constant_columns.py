@@ -11,6 +11,7 @@ literal more freely than a column with the same value.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from sqlglot import exp
 
@@ -18,10 +19,14 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.constants import TIMES, constant_of, is_constant, operands_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.frontends.duckdb.parameters import aggregating_select
 from accel_dask.sql.nodes import bare, clauses_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.inlining import body_of, can_replace
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, parameter_of, span_of
+
+_MAX_ADDED_CHARACTERS: Final = 8192
+"""Further references stay, so that a short statement cannot grow into a long one."""
 
 
 def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
@@ -33,14 +38,23 @@ def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
     parsed = names.parsed
     if not names.bindings.is_complete or not any(map(_is_constant, parsed.find_all(exp.Select))):
         return
-    for node in filter(_is_in_condition, parsed.find_all(exp.Column, exp.Subquery)):
+    room = _MAX_ADDED_CHARACTERS
+    for node in parsed.find_all(exp.Column, exp.Subquery):
+        if room < 0:
+            return
+        if not _is_operand(node, names) or not (
+            _is_in_condition(node) or _is_in_period(node, names)
+        ):
+            continue
         value = _of_column(node, names) if isinstance(node, exp.Column) else _selected(node, names)
         # A constant that can be evaluated cannot fail, so it reveals nothing about hidden rows.
         if value is None or (found := constant_of(value, examples)) is None:
             continue
         is_typed = found.kind in TIMES or (found.kind == "integer" and _has_parameter(value))
-        if is_typed and (old := span_of(node)) and (new := span_of(value)):
+        old = span_of(node.this if node.arg_key == "query" else node)  # IN keeps its parentheses.
+        if is_typed and old and (new := span_of(value)):
             sql = Sql("({})", SplicedText(parsed, ()).cut(*new))
+            room -= len(sql)
             yield Edit(start=old[0], end=old[1], replacement=sql)
 
 
@@ -50,8 +64,13 @@ def parameterized_constants(parsed: ParsedQuery) -> list[exp.Expr]:
     return [bare(item) for one in selects for item in one.expressions if _has_parameter(item)]
 
 
+def is_replaceable(subquery: exp.Expr, names: Names) -> bool:
+    """Return whether a subquery or CTE can be written differently."""
+    return not must_keep_text(subquery) or _is_in_period(subquery, names)
+
+
 def must_keep_text(node: exp.Expr) -> bool:
-    """Return whether `node` might be part of a column's name, or of a copy of a grouping key."""
+    """Return whether `node` might be part of a column's name, or of a copy of a key."""
     return is_part_of_name(node) or _may_be_key(node)
 
 
@@ -72,16 +91,42 @@ def _is_in_condition(node: exp.Expr) -> bool:
     clause = node.find_ancestor(exp.Where, exp.Join, exp.Select, exp.Lambda)
     # An ASOF join needs a column on each side.
     is_condition = isinstance(clause, exp.Where | exp.Join) and not clause.args.get("method")
-    is_operand = isinstance(node.parent, exp.Binary | exp.Between | exp.Cast | exp.Paren) or any(
-        one is node for one in (node.parent and operands_of(node.parent)) or ()
-    )
     is_filter = isinstance(clause and clause.parent, exp.Filter)
-    return is_condition and is_operand and not (is_filter or must_keep_text(node))
+    return is_condition and not (is_filter or must_keep_text(node))
+
+
+def _is_in_period(node: exp.Expr, names: Names) -> bool:
+    """Return whether `node` is compared in an aggregate, as in `sum(x) FILTER (WHERE t > node)`."""
+    comparison = node.find_ancestor(exp.Predicate, exp.Select)
+    select = aggregating_select(comparison) if isinstance(comparison, exp.Predicate) else None
+    # An aggregate that is left with only outer columns would belong to the outer SELECT.
+    if select is None or names.bindings.scopes[id(select)].outer is not None:
+        return False
+    return not (node.find_ancestor(exp.Lambda) or is_part_of_name(node) or _may_be_key(select))
+
+
+def _is_operand(node: exp.Expr, names: Names) -> bool:
+    if isinstance(parent := node.parent, exp.Binary | exp.Between | exp.Cast | exp.Paren):
+        return True
+    if isinstance(parent, exp.In) and node.arg_key == "query":  # A list has other rules for casts.
+        kind = names.type_of(parent.this)
+        return (
+            bool(kind)
+            and _is_constant(node.this)
+            and kind == names.type_of(bare(node.this.expressions[0])).plain
+        )
+    return parent is not None and any(one is node for one in operands_of(parent) or ())
 
 
 def _may_be_key(node: exp.Expr) -> bool:
-    """Return whether `node` might be in a copy of a grouping key, which must equal the others."""
+    """Return whether `node` might be in a copy of a key, which must equal the others.
+
+    That applies to grouping keys, and to the sort keys of a set operation.
+    """
     while (parent := node.parent) is not None:
+        order = None if isinstance(parent, exp.Select) else parent.args.get("order")
+        if order is not None and order.find(exp.Select):
+            return True
         if parent.args.get("group") and node.arg_key not in {"with_", "from_", "joins", "where"}:
             return True
         node = parent

@@ -17,12 +17,12 @@ from accel_dask.sql.constants import DATE_TYPES, TIME_TYPES, is_plain_type, oper
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.nodes import bare, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.rewrites.constant_columns import must_keep_text
+from accel_dask.sql.rewrites.constant_columns import is_replaceable
 from accel_dask.sql.rewrites.pull_up import required_span
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import Edit, called
 
-_TIMES: Final = frozenset(["DATE", "TIMESTAMP", "TIMESTAMP WITH TIME ZONE"])
+TIME_COLUMNS: Final = frozenset(["DATE", "TIMESTAMP", "TIMESTAMP WITH TIME ZONE"])
 _INTEGERS: Final = frozenset(["TINYINT", "SMALLINT", "INTEGER", "BIGINT"])
 _MONOTONIC: Final = frozenset(["date", "date_trunc", "year"])
 
@@ -59,7 +59,7 @@ def min_max_edits(names: Names, first: int) -> tuple[list[Edit], list[Extremum]]
             value = Sql("CAST({} AS {})", String(marker(first + len(extrema))), kind)
             argument = text.cut(*required_span(call.this), [_replacing(column, value)])
             edits.append(_replacing(call, argument))
-            example = "'2000-01-01'" if kind in _TIMES else "'1'"
+            example = "'2000-01-01'" if kind in TIME_COLUMNS else "'1'"
             extrema.append(Extremum(number, index, isinstance(call, exp.Max), example))
         edits.append(_replacing(tables[number].parent or tables[number], ""))
     return [*edits, *name_preserving_edits(names.parsed, edits)], extrema
@@ -79,15 +79,19 @@ def _calls_over(table: exp.Expr, names: Names) -> list[tuple[exp.Expr, exp.Expr,
     if select is None or not isinstance(select.parent, exp.Subquery | exp.CTE):
         return []
     is_whole = has_only(table, "this", "db", "catalog", "alias")
-    if not (is_whole and has_only(select, "expressions", "from_")) or must_keep_text(select):
+    if not (is_whole and has_only(select, "expressions", "from_")) or not is_replaceable(
+        select.parent, names
+    ):
         return []
     calls, pending = [], [*map(bare, select.expressions)]
     while pending:
         node = pending.pop()
         if isinstance(node, exp.Min | exp.Max) and has_only(node, "this"):
-            column = _monotonic_operand(node.this)
+            column = monotonic_operand(node.this)
             scan, own = names.table_column(column) or (None, None)
-            types = _TIMES | _INTEGERS if column is unparenthesized(node.this) else _TIMES
+            types = (
+                TIME_COLUMNS | _INTEGERS if column is unparenthesized(node.this) else TIME_COLUMNS
+            )
             if not (scan and own and scan.reference.node is table and own.type in types):
                 return []
             calls.append((node, column, scan.route.columns.index(own)))
@@ -98,7 +102,7 @@ def _calls_over(table: exp.Expr, names: Names) -> list[tuple[exp.Expr, exp.Expr,
     return calls
 
 
-def _monotonic_operand(node: exp.Expr) -> exp.Expr:
+def monotonic_operand(node: exp.Expr) -> exp.Expr:
     """Return `x` if `node` is a function of a time `x` that never decreases, and else `node`."""
     while len(operands := operands_of(node := unparenthesized(node)) or ()) == 1:
         is_cast = isinstance(node, exp.Cast) and is_plain_type(node.to, DATE_TYPES | TIME_TYPES)

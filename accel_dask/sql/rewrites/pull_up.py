@@ -32,7 +32,14 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_w
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
-from accel_dask.sql.nodes import bare, clauses_of, has_only, opaque_part, unparenthesized
+from accel_dask.sql.nodes import (
+    bare,
+    clauses_of,
+    has_only,
+    is_read_as_set,
+    opaque_part,
+    unparenthesized,
+)
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.rewrites.inlining import (
@@ -82,7 +89,8 @@ def _alternatives(names: Names, repeats: bool) -> Iterator[list[Edit]]:
     selects = names.parsed.find_all(exp.Select)
     for select in selects if selects[1:] and names.bindings.is_complete else ():
         calls = (call for item in select.expressions for call in calls_in(item))
-        if not clauses_of(select, "group", "having", "distinct") and next(calls, None) is None:
+        is_grouped = clauses_of(select, "group", "having", "distinct") or is_read_as_set(select)
+        if not is_grouped and next(calls, None) is None:
             continue
         for clause in clauses_of(select, "from_", "joins"):
             body = body_of(clause.this)

@@ -42,12 +42,16 @@ GRAMMAR = {
         "WITH {p} SELECT count(*) AS n FROM requests WHERE started {op} (SELECT a FROM p)",
         "WITH {p} SELECT count(*) AS n FROM requests WHERE started IN (SELECT a FROM p)",
         "WITH {p} SELECT count(*) FILTER (WHERE started {op} a) FROM requests, p",
+        "WITH {p} SELECT service, count(*) FILTER (WHERE {period}) AS n FROM {joined} GROUP BY 1",
+        "WITH {p} SELECT service, sum(CASE WHEN started {op} (SELECT a FROM p) THEN bytes END) AS n FROM requests GROUP BY 1",
+        "WITH {p} SELECT (SELECT count(*) FILTER (WHERE DATE '2024-04-17' + product {op} a) AS n FROM p) AS n FROM products",
         "WITH {p} SELECT count(started) AS n FROM p ASOF JOIN requests ON a >= started",
         "SELECT count(*) AS n FROM requests, (SELECT {time} AS a, {time} AS b) p WHERE {period}",
     ),
     "p": (
         "p AS (SELECT {time} AS a, {time} AS b)", "p(b, a) AS (SELECT {time} AS a, {time} AS b)",
         "p AS (SELECT {time} AS a, {time} AS b WHERE false)",
+        "p AS (SELECT min(started) + INTERVAL 90 MINUTE AS a, max(started::DATE) AS b FROM requests)",
     ),
     "time": (
         "DATE '2024-04-18'", "TIMESTAMP '2024-04-19 10:30:00'", "TIMESTAMPTZ '2024-04-20 01:00+02'",
@@ -75,6 +79,64 @@ GRAMMAR = {
         "(SELECT count(*) FROM products p WHERE {link}) > 0",
         "s.product IN (SELECT product + 1 FROM products p WHERE {link})",
     ),
+    "inner": (
+        "SELECT product, (SELECT {value} FROM sales s WHERE {outer}) AS n FROM products p",
+        "SELECT product, (SELECT {value} FROM sales s WHERE {outer}) FROM products p",
+        "SELECT p.product, n FROM products p, LATERAL (SELECT {value} AS n FROM sales s WHERE {outer}) x",
+        "SELECT p.product, x.* FROM products p LEFT JOIN LATERAL (SELECT sold, {total} AS n FROM sales s WHERE {outer} GROUP BY 1 ORDER BY 2, 1 LIMIT 2) x ON true",
+        "SELECT product FROM products p WHERE {not} EXISTS (SELECT {any} FROM sales s WHERE {outer} {limit})",
+        "SELECT product, product {among} (SELECT {item} FROM sales s WHERE {outer} ORDER BY 1 {limit}) AS x FROM products p",
+        "SELECT product, {total} AS n FROM sales WHERE product {among} (SELECT {item} FROM sales {where}) GROUP BY 1",
+        "SELECT {item} AS x FROM sales {where} {set} SELECT product // 2 FROM products",
+        "SELECT product // 2 AS x FROM products {set} (SELECT {item} FROM sales {where} ORDER BY 1 {limit})",
+        "SELECT len(ARRAY(SELECT {item} FROM sales {where})) AS n",
+        "SELECT product, {value} AS n FROM sales p {where} GROUP BY 1",
+    ),
+    "value": (
+        "{total}", "count(*)", "count(DISTINCT sold)", "median(product)", "sum(quantity * p.product)",
+        "string_agg(DISTINCT region, '-' ORDER BY region DESC)", "count(*) + p.product",
+        "list(DISTINCT region ORDER BY region) FILTER (WHERE {filter})", "len(list(region ORDER BY region))",
+    ),
+    "filter": ("product > 3", "store = 1"),
+    "outer": (
+        "s.product = p.product + 2", "product < p.product AND sold >= DATE '2024-04-10'",
+        "length(region) > length(category) AND product = p.product", "store = p.product",
+        "sold = DATE '2024-04-27' + p.product", "product = p.product AND sold > DATE '2030-01-01'",
+    ),
+    "not": ("", "NOT"),
+    "any": ("1", "*", "s.*", "region", "note"),
+    "limit": ("", "", "LIMIT 1", "LIMIT 400", "OFFSET 400"),
+    "among": ("IN", "NOT IN", "= ANY", ">= ALL"),
+    "item": ("product", "product - 3", "nullif(product, 2)", "store", "count(*) OVER () % 7"),
+    "set": ("UNION", "UNION ALL", "EXCEPT", "EXCEPT ALL", "INTERSECT", "INTERSECT ALL"),
+    "series": (
+        "SELECT d, count(*) AS n, sum(bytes) AS b FROM {times} {side} JOIN requests ON {on} GROUP BY 1",
+        "SELECT d, count(started) AS n FROM requests {side} JOIN {times} ON {on} AND service = 1 GROUP BY 1",
+        "SELECT d, (SELECT count(*) FROM requests WHERE {on}) AS n FROM {times}",
+        "SELECT count(*) AS n FROM requests WHERE {not} EXISTS (FROM {times} WHERE {on})",
+        "SELECT count(*) AS n FROM products LEFT JOIN {times} ON product = 1, requests WHERE {on}",
+        "SELECT count(*) AS n FROM requests ASOF JOIN {times} ON started >= d",
+    ),
+    "side": ("", "LEFT", "LEFT", "RIGHT", "FULL"),
+    "times": (
+        "{call} g(d)", "{call} g(d)", "(SELECT x::DATE AS d FROM {call} s(x)) g", "(SELECT unnest({call}) AS d) g",
+        "(SELECT * FROM {call} s(d) UNION ALL SELECT {time}) g", "(VALUES ({time}), ({time})) g(d)",
+        "(SELECT * REPLACE (d + INTERVAL 99 MINUTE AS d) FROM {call} s(d)) g",
+        "(SELECT DATE '2024-04-19' - i::INT AS d FROM range(2) s(i)) g",
+        "(SELECT {time} + INTERVAL (i) HOUR AS d FROM generate_series(5, 1, -2) s(i)) g",
+    ),
+    "call": (
+        "generate_series(DATE '2024-04-18', {time}, INTERVAL {step})", "range({time}, {time}, INTERVAL {step})",
+        "generate_series(DATE '2024-04-20', {time}, -INTERVAL {step})",
+        "generate_series(DATE '2024-01-19', DATE '2024-04-19', INTERVAL 1 MONTH)",
+    ),
+    "step": ("1 DAY", "6 HOUR", "'200 minutes'", "1 MONTH"),
+    "on": (
+        "started >= d AND started < d + INTERVAL {step}", "d <= started AND d + INTERVAL 1 HOUR > started",
+        "started::DATE = d", "date_trunc('day', d) = date_trunc('day', started)", "started {op} d",
+        "started BETWEEN d - INTERVAL {step} AND d", "started {op} coalesce(d, {time})",
+        "(started::DATE = d OR service = 1)",
+    ),
     "link": (
         "p.product = s.product", "product < s.product", "length(region) = product",
         "p.product = store", "p.product = day(sold)",
@@ -89,7 +151,7 @@ def gateway(request: pytest.FixtureRequest) -> Iterator[PlanningGateway]:
         yield found
 
 
-@pytest.mark.parametrize("kind", ["shared", "constant", "correlated"])
+@pytest.mark.parametrize("kind", ["shared", "constant", "correlated", "inner", "series"])
 def test_random_statements_give_duckdbs_results(gateway: PlanningGateway, kind: str) -> None:
     rng, world, reads_rollup = random.Random(kind), gateway.world, Counter[bool]()
     for _ in range(COUNT):
@@ -129,6 +191,10 @@ AROUND_SEMI_JOIN = (
         AROUND_SEMI_JOIN.format(
             "requests", "ANTI JOIN (SELECT 1 AS started) b ON false", "minute(started)"
         ),
+        'SELECT (SELECT count(*) FROM sales WHERE product = "rollup:count(*)") AS n FROM (SELECT 6 AS "rollup:count(*)") t',
+        "SELECT count(*) FROM products WHERE EXISTS (SELECT quantity AS q FROM sales WHERE q > 5)",
+        f"{MARCH} SELECT bool_or(struct_pack((a)).a > sold) AS n FROM sales, p",
+        f"{MARCH} SELECT count(*) FROM sales WHERE sold NOT IN (SELECT a FROM p)",
         AROUND_SEMI_JOIN.format("sales", "SEMI JOIN sales b USING (product)", "quantity"),
     ],
 )
@@ -149,6 +215,12 @@ def test_rewritten_container_does_not_become_an_in_list(hosts: int) -> None:
             assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql), sql
 
 
+def test_long_constant_does_not_exceed_the_limit_on_text(gateway: PlanningGateway) -> None:
+    time, uses = "DATE '2024-01-01'" + " + INTERVAL 1 DAY" * 20, ", ".join(["(a)"] * 200)
+    sql = f"WITH p AS (SELECT {time} AS a) SELECT count(*) FROM sales, p WHERE sold IN ({uses})"
+    assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
+
+
 def test_parameter_next_to_a_constant_is_kept(gateway: PlanningGateway) -> None:
     sql = "SELECT count(*) FROM sales WHERE sold > (SELECT a FROM (SELECT DATE '2024-03-01' a, ?::INT)) AND product > ?"
     assert gateway.world.answer(sql, [1, 3]).rows == gateway.world.expected(sql, [1, 3]).rows
@@ -162,6 +234,34 @@ def test_parameter_next_to_a_constant_is_kept(gateway: PlanningGateway) -> None:
 def test_time_from_a_cte_prunes_shards(gateway: PlanningGateway, source: str, dialect: str) -> None:
     sql = f"WITH p AS (SELECT current_date - 1 AS since) SELECT count(*) AS n FROM {source}"
     (used,) = gateway.plan(sql, dialect).datasets
+    assert (used.shards, used.rollup) == (2, "hourly")
+
+
+DAYS = "generate_series(current_date - 1, current_date, INTERVAL '1 day')"
+HOURS = DAYS.replace("day'", "hour'")
+RECENT = "started >= TIMESTAMP '2024-04-19 10:30:00'"
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"SELECT d, sum(bytes) FROM {DAYS} g(d) LEFT JOIN requests ON started::DATE = d::DATE GROUP BY 1",
+        f"SELECT d, sum(bytes) FROM {HOURS} g(d) LEFT JOIN requests ON started >= d AND started < d + INTERVAL '1 hour' GROUP BY 1",
+        f"SELECT (SELECT count(*) FROM requests WHERE started::DATE = d) AS n FROM {DAYS} g(d)",
+        "WITH p(a) AS (VALUES (DATE '2024-04-19'), (DATE '2024-04-20')) SELECT a, count(*) FROM p JOIN requests ON started >= a GROUP BY 1",
+        "WITH p AS (SELECT max(started) AS t FROM requests) SELECT service, count(*) FILTER (WHERE started > t - INTERVAL '5 hours') AS n FROM requests, p WHERE started > t - INTERVAL '30 hours' GROUP BY 1",
+        f"SELECT (SELECT sum(bytes) FROM requests WHERE service = product AND {RECENT}) AS n FROM products",
+        f"SELECT product FROM products WHERE NOT EXISTS (SELECT * FROM requests WHERE service = product AND {RECENT})",
+        f"SELECT product FROM products WHERE product IN (SELECT service FROM requests WHERE {RECENT})",
+        f"SELECT product FROM products EXCEPT SELECT service FROM requests WHERE {RECENT}",
+        f"SELECT array_agg(DISTINCT service ORDER BY service) FROM requests WHERE {RECENT}",
+    ],
+)
+def test_statement_reads_the_rollup_of_its_period(
+    gateway: PlanningGateway, sql: str, dialect: str
+) -> None:
+    used = gateway.plan(sql, dialect).datasets[-1]
     assert (used.shards, used.rollup) == (2, "hourly")
 
 

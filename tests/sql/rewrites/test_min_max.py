@@ -53,6 +53,7 @@ def uses_statistics(plan: QueryPlan) -> bool:
     "source",
     [
         f"sales WHERE sold = {LAST}",
+        f"sales WHERE sold IN {LAST}",
         f"sales WHERE sold > {LAST} - INTERVAL '7' DAY",
         f"sales WHERE sold BETWEEN {LAST} - INTERVAL '7' DAY AND {LAST}",
         "sales WHERE sold <= (SELECT min(s.sold) + INTERVAL '7' DAY FROM sales s)",

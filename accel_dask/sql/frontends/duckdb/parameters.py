@@ -244,7 +244,7 @@ def is_value(node: exp.Expr) -> bool:
             select = node.parent.parent
             is_select = isinstance(select, exp.Select) and not _may_be_key(comparison, select)
             return is_select and _is_in_condition(node.parent.parent, has_condition=True)
-        if (select := _aggregating_select(comparison)) and _is_time(operand):
+        if (select := aggregating_select(comparison)) and _is_time(operand):
             return _is_in_condition(select, has_condition=True)
         return _is_in_condition(comparison, has_condition=True)
     is_typed = isinstance(node.parent, exp.Cast) and operands_of(node.parent) is not None
@@ -288,7 +288,7 @@ def _is_result_time(node: exp.Expr) -> bool:
     return not (has_keys and reads_rows)
 
 
-def _aggregating_select(comparison: exp.Expr) -> exp.Select | None:
+def aggregating_select(comparison: exp.Expr) -> exp.Select | None:
     """Return the SELECT in whose named result column an aggregate evaluates `comparison`.
 
     Such a comparison often selects one of several periods, as in `sum(x) FILTER (WHERE day > ...)`.

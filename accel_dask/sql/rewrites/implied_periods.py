@@ -1,0 +1,75 @@
+"""Adds the period that a join with a series, a VALUES list or other constants implies.
+
+A chart fills its gaps with `generate_series(a, b, INTERVAL 1 DAY) g(d) LEFT JOIN t ON day = d`.
+That condition gains `AND day >= a AND day <= b`, which prunes shards and row groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import filterfalse
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.sql.bind.binder import join_type_of
+from accel_dask.sql.bind.known_values import KnownValues
+from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.compose import Sql, concatenated
+from accel_dask.sql.nodes import clauses_of, conjuncts_of, has_only
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.rewrites.clock import time_literal
+from accel_dask.sql.rewrites.constant_columns import must_keep_text
+from accel_dask.sql.rewrites.min_max import TIME_COLUMNS, monotonic_operand
+from accel_dask.sql.tree import Edit, span_of
+
+_BOUNDS: Final[dict[type[exp.Expr], tuple[str, ...]]] = {
+    exp.EQ: (">=", "<="), exp.GT: (">",), exp.GTE: (">=",), exp.LT: ("<",), exp.LTE: ("<=",),
+}  # fmt: skip
+_MIRRORED: Final = str.maketrans("<>", "><")
+
+
+def period_edits(names: Names) -> Iterator[Edit]:
+    """Yield the edits that append the implied bounds to the conjuncts of WHERE and ON."""
+    parsed = names.parsed
+    selects = parsed.find_all(exp.Select)
+    if not (parsed.series or parsed.find_all(exp.Values)) and all(map(_has_from, selects)):
+        return
+    known, text = KnownValues(names), SplicedText(parsed, ())
+    for select in filterfalse(must_keep_text, selects):
+        for clause in clauses_of(select, "joins", "where"):
+            condition = clause.this if isinstance(clause, exp.Where) else clause.args.get("on")
+            for conjunct in conjuncts_of(condition) if condition else ():
+                added = []
+                for time, operator, other in _comparisons(conjunct):
+                    is_join = other.find(exp.Column) and _can_filter(clause, time, names)
+                    if is_join and (span := span_of(time)) and (times := known.times(other)):
+                        bound = time_literal(min(times) if ">" in operator else max(times))
+                        added.append(Sql(" AND {} {} {}", text.cut(*span), operator, bound))
+                if added and (span := span_of(conjunct)):
+                    yield Edit(start=span[1], end=span[1], replacement=concatenated(*added))
+
+
+def _has_from(select: exp.Expr) -> bool:
+    return bool(select.args.get("from_"))
+
+
+def _comparisons(node: exp.Expr) -> Iterator[tuple[exp.Expr, str, exp.Expr]]:
+    """Yield each inequality that `node` implies, as its left side, operator and right side."""
+    if isinstance(node, exp.Between) and has_only(node, "this", "low", "high"):
+        yield node.this, ">=", node.args["low"]
+        yield node.this, "<=", node.args["high"]
+    for operator in _BOUNDS.get(type(node), ()):
+        yield node.this, operator, node.expression
+        yield node.expression, operator.translate(_MIRRORED), node.this
+
+
+def _can_filter(clause: exp.Expr, time: exp.Expr, names: Names) -> bool:
+    """Return whether DuckDB can apply a condition on `time` in `clause` before the join."""
+    key = names.bindings.find(column := monotonic_operand(time))
+    if key is None or any(names.type_of(one).name not in TIME_COLUMNS for one in (time, column)):
+        return False
+    if not isinstance(clause, exp.Join):
+        return True
+    is_right = names.bindings.sources.get(id(clause.this)) is key[0]
+    return join_type_of(clause) in {"INNER", "LEFT" if is_right else "RIGHT"}
