@@ -186,3 +186,14 @@ def test_rejected_construct_differs_in_engine(
         world.sql(compile_sql(refused, with_facts.tables))
     theirs = asked(lambda: world.raw(sql))
     assert theirs != asked(lambda: plain.execute(ours or sql).fetchall())
+
+
+@pytest.mark.parametrize("keys", ["k k", "k g", "n m", "x x", "k x", "s s", "d d", "d ts"])
+def test_postgresql_runs_a_full_join_in_which_nulls_match(worlds: Worlds, keys: str) -> None:
+    world, (left, right) = worlds.start("postgresql"), keys.split()
+    sql = (
+        "SELECT count(*) AS n, count(a.id) AS l, count(b.id) AS r FROM fact a FULL JOIN "
+        f"(SELECT * FROM fact WHERE id < 50) b ON a.{left} IS NOT DISTINCT FROM b.{right}"
+    )
+    found = world.raw(world.sql(compile_sql(sql, worlds.tables)))
+    assert found == worlds.duckdb.execute(sql).fetchall()

@@ -16,7 +16,7 @@ from accel_dask.sql.fallback.regular_expressions import (
     java_pattern,
     java_replacement,
 )
-from accel_dask.sql.fallback.tree import Node, OrderKey, ScannedColumn
+from accel_dask.sql.fallback.tree import Node, OrderKey, ScannedColumn, reads_column
 from accel_dask.sql.fallback.write import Feature, Writer
 from accel_dask.sql.types import BIGINT, TIMESTAMP, TIMESTAMPTZ, VARCHAR, Kind, Type, decimal
 
@@ -51,6 +51,18 @@ class PostgresWriter(Writer):
         if column.type.kind is Kind.FLOAT:
             return f"NULLIF({name}, CAST('NaN' AS DOUBLE PRECISION))"
         return name
+
+    def same(self, node: Node) -> str:
+        # PostgreSQL cannot hash IS NOT DISTINCT FROM. A join on it takes quadratic time, and a FULL
+        # JOIN is rejected. Arrays of one type can be hashed, and their NULLs are equal.
+        def array(one: Node) -> str:
+            sql, is_numeric = self.expression(one), one.type.kind in {Kind.INTEGER, Kind.DECIMAL}
+            item = f"CAST({sql} AS NUMERIC)" if is_numeric else self.cast(sql, one.type)
+            return f"ARRAY[{item}]"
+
+        if not all(map(reads_column, node.args)):
+            return super().same(node)
+        return f"({' = '.join(map(array, node.args))})"
 
     def shifted(self, node: Node) -> str:
         return f"({self.expression(node.args[0])} + INTERVAL '{node.text}')"
