@@ -82,7 +82,7 @@ durations: ## report the slowest tests, and the time of each file and area, in t
 coverage: ## run the tests with line and branch coverage, and write a report to htmlcov/
 	@$(MAKE) --no-print-directory test ARGS='-m "not (soak or chaos or tools or deploy)" --cov --cov-report=term --cov-report=html --timeout 600 $(ARGS)'
 
-parity: ## compare the client with pandas on many random inputs and update the parity page (about 15 minutes)
+parity: ## compare the client with pandas on many random inputs and update the parity page (15 to 45 minutes)
 	@scripts/setup.sh $(VENV) test
 	@rm -f .parity-counts.jsonl
 	ACCEL_CLIENT_EXAMPLES=400 ACCEL_CLIENT_ENGINE_EXAMPLES=400 ACCEL_CLIENT_COUNTS=.parity-counts.jsonl $(BIN)/python -m pytest tests/client/test_client_against_pandas.py tests/client/test_client_scripts.py --timeout 2400 $(ARGS)

@@ -551,6 +551,14 @@ def test_groups_by_several_keys(
         # With missing keys, pandas orders the columns by appearance and the client sorts them.
         return found.sort_index(axis=1) if module is pd else found
 
+    def described(df: Any) -> Any:
+        # See findings/pandas-describes-groups-unlike-other-aggregates.sh.
+        drops = dropna or not set(keys).isdisjoint(NULLABLE)
+        rows = table.select(keys)
+        if not len(rows.drop_null() if drops else rows):
+            reject()
+        return df.groupby(keys, dropna=drops)["i"].describe()
+
     def looked_up(df: Any) -> Any:
         labels = [one for one in table[keys[0]].to_pylist() if one is not None]
         return df.groupby(keys[0])["i"].sum().loc[labels[0]] if labels else 0
@@ -566,7 +574,7 @@ def test_groups_by_several_keys(
             lambda: unstacked(df, module),
             lambda: df.sort_values("row").groupby(keys, dropna=dropna, sort=False)["i"].sum(),
             lambda: df.sort_values(["b", "row"], ascending=False).groupby(keys, sort=False).size(),
-            lambda: groups["i"].describe(),
+            lambda: described(df),
             lambda: groups["i"].value_counts(normalize=True).sort_index(),
             lambda: looked_up(df),
         ][which]()
