@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 from collections.abc import Iterator
 from contextlib import closing
@@ -59,6 +60,16 @@ def _shared_mysql_tls_context() -> Iterator[None]:
             lambda connection, options: create(connection, options) if options else default(),
         )
         yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _short_collections() -> None:
+    """Exempt the objects of earlier files from garbage collection.
+
+    A full collection would otherwise stop the process for seconds, including its servers.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture
