@@ -20,13 +20,13 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.calls import is_in_aggregate
 from accel_dask.sql.constants import Evaluator, evaluator
-from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten
+from accel_dask.sql.frontends.duckdb.parameters import parameterized
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.constant_columns import constant_edits, parameterized_constants
 from accel_dask.sql.rewrites.enum_order import with_enum_order
 from accel_dask.sql.rewrites.implied_periods import period_edits
 from accel_dask.sql.rewrites.min_max import Extremum, min_max_edits
-from accel_dask.sql.rewrites.pull_up import Unsafe, pulled_up
+from accel_dask.sql.rewrites.pull_up import Unsafe, edited, pulled_up
 from accel_dask.sql.rewrites.session import session_edits
 from accel_dask.sql.tree import Edit, Values
 
@@ -124,7 +124,4 @@ def with_statistics(
 
 
 def _edited(names: Names, edits: Sequence[Edit], context: PlanContext) -> Names:
-    parsed = rewritten(names.parsed, edits, context.tenant, context.quota)
-    routes = resolve(parsed, context.tenant, context.routing)
-    parsed = replace(parsed, fixed=names.parsed.fixed)
-    return bound(parsed, routes, has_definitions=context.has_definitions)
+    return edited(names, edits, context.tenant, context.quota, context.routing)

@@ -55,7 +55,7 @@ from accel_dask.sql.rewrites.inlining import (
     where_edits,
     where_offset,
 )
-from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, require, required_span
+from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, replacing, require, required_span
 from accel_dask.sql.tree import Edit
 
 TableColumn = tuple[int, str]
@@ -304,10 +304,10 @@ class Star:
             if id(_comparison_of(node)) in keys:
                 continue
             if column[0] in removed:
-                edits.append(_edit(node, qualified(alias, self._name(self._origin(column)))))
+                edits.append(replacing(node, qualified(alias, self._name(self._origin(column)))))
             elif self._scope.resolve(node) == ("", folded(node.name)):
                 owner = self._scans[column[0]].reference.node.alias_or_name
-                edits.append(_edit(node, qualified(owner, column[1])))
+                edits.append(replacing(node, qualified(owner, column[1])))
         marks = numbered_marks(names.parsed)
         aliases = list(name_edits(select, edits, SplicedText(names.parsed, marks), names))
         kept = [one for one in self._clauses if self._numbers.get(id(one.this)) not in removed]
@@ -323,7 +323,7 @@ class Star:
             if table in removed and join.is_inner:
                 flag = qualified(alias, str(join.flag))
                 if join.condition is not None and not any(join.condition is c for c in moved):
-                    edits.append(_edit(join.condition, flag))
+                    edits.append(replacing(join.condition, flag))
                 else:
                     flags.append(flag)
         text = SplicedText(names.parsed, [*marks, *edits])
@@ -379,8 +379,3 @@ def _enclosing(node: exp.Expr) -> exp.Expr:
     while isinstance(node.parent, exp.Paren):
         node = node.parent
     return node.parent or node
-
-
-def _edit(node: exp.Expr, replacement: str) -> Edit:
-    start, end = required_span(node)
-    return Edit(start=start, end=end, replacement=replacement)

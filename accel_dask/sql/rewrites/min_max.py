@@ -18,7 +18,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.nodes import bare, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.constant_columns import is_replaceable
-from accel_dask.sql.rewrites.pull_up import required_span
+from accel_dask.sql.rewrites.pull_up import replacing, required_span
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import Edit, called
 
@@ -57,17 +57,12 @@ def min_max_edits(names: Names, first: int) -> tuple[list[Edit], list[Extremum]]
         for call, column, index in calls:
             kind = scan.route.columns[index].type
             value = Sql("CAST({} AS {})", String(marker(first + len(extrema))), kind)
-            argument = text.cut(*required_span(call.this), [_replacing(column, value)])
-            edits.append(_replacing(call, argument))
+            argument = text.cut(*required_span(call.this), [replacing(column, value)])
+            edits.append(replacing(call, argument))
             example = "'2000-01-01'" if kind in TIME_COLUMNS else "'1'"
             extrema.append(Extremum(number, index, isinstance(call, exp.Max), example))
-        edits.append(_replacing(tables[number].parent or tables[number], ""))
+        edits.append(replacing(tables[number].parent or tables[number], ""))
     return [*edits, *name_preserving_edits(names.parsed, edits)], extrema
-
-
-def _replacing(node: exp.Expr, sql: str) -> Edit:
-    start, end = required_span(node)
-    return Edit(start=start, end=end, replacement=sql)
 
 
 def _calls_over(table: exp.Expr, names: Names) -> list[tuple[exp.Expr, exp.Expr, int]]:

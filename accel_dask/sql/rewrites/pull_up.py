@@ -76,12 +76,16 @@ def pulled_up(
         for _ in range(_MAX_SUBQUERIES):
             if (edits := next(_alternatives(names, repeats), None)) is None:
                 break
-            parsed = replace(
-                rewritten(names.parsed, edits, tenant, quota), fixed=names.parsed.fixed
-            )
-            routes = resolve(parsed, tenant, routing)
-            names = bound(parsed, routes, has_definitions=names.has_definitions)
+            names = edited(names, edits, tenant, quota, routing)
     return names
+
+
+def edited(
+    names: Names, edits: Sequence[Edit], tenant: TenantId, quota: Quota, routing: RoutingTable
+) -> Names:
+    """Apply `edits` and bind the result, or raise `QueryError` if the gate rejects it."""
+    parsed = replace(rewritten(names.parsed, edits, tenant, quota), fixed=names.parsed.fixed)
+    return bound(parsed, resolve(parsed, tenant, routing), has_definitions=names.has_definitions)
 
 
 def _alternatives(names: Names, repeats: bool) -> Iterator[list[Edit]]:
@@ -196,6 +200,11 @@ def required_span(node: exp.Expr) -> tuple[int, int]:
     if (span := span_of(node)) is None:
         raise Unsafe
     return span
+
+
+def replacing(node: exp.Expr, sql: str) -> Edit:
+    start, end = required_span(node)
+    return Edit(start=start, end=end, replacement=sql)
 
 
 def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -> list[Edit]:
