@@ -288,8 +288,8 @@ class RollupMatch:
             raise NoMatch("a subquery might be correlated", _JOIN)
         # An aggregate of outer columns belongs to the outer SELECT.
         aggregated = {id(one) for call in filter(is_aggregate, inner.walk()) for one in call.walk()}
-        if any(id(one) in aggregated or grains_of(names.type_of(one).name) for one in outer):
-            raise NoMatch("a correlated subquery reads a time or aggregates an outer column", _JOIN)
+        if not aggregated.isdisjoint(map(id, outer)):
+            raise NoMatch("a correlated subquery aggregates an outer column", _JOIN)
         self.correlated += outer
 
     def _check_joins(self) -> None:

@@ -120,6 +120,8 @@ class TimeUses:
 
     def allows(self, column: exp.Column, grain: str) -> bool:
         """Return whether `column` can be truncated to `grain` here without changing the result."""
+        if column.parent_select is not self._scope.select:  # `limits` does not search subqueries.
+            return False
         return bool(self._limits_of(column)) or self._needs_no_edge(column, grain)
 
     def is_compared(self, column: exp.Column) -> bool:

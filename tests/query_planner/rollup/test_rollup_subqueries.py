@@ -72,6 +72,8 @@ GRAMMAR = {
         "SELECT category, {total} AS n FROM sales s JOIN products q USING (product) WHERE {test} GROUP BY 1",
         "SELECT (SELECT max(category) FROM products p WHERE {link}) AS c, {total} AS n FROM sales s GROUP BY s.product, region, store, sold",
         "SELECT {total} AS n FROM sales s GROUP BY s.product, region HAVING {test}",
+        "SELECT sold, {total} - (SELECT {total} FROM sales b WHERE b.sold = s.sold - 7) AS n FROM sales s GROUP BY 1",
+        "SELECT count(*) AS n FROM requests WHERE EXISTS (FROM products WHERE product = service AND started {op} {time})",
     ),
     "test": (
         "EXISTS (SELECT 1 FROM products p WHERE {link} AND category = 'food')",
@@ -219,6 +221,13 @@ def test_long_constant_does_not_exceed_the_limit_on_text(gateway: PlanningGatewa
     time, uses = "DATE '2024-01-01'" + " + INTERVAL 1 DAY" * 20, ", ".join(["(a)"] * 200)
     sql = f"WITH p AS (SELECT {time} AS a) SELECT count(*) FROM sales, p WHERE sold IN ({uses})"
     assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
+
+
+def test_lateral_subquery_is_compiled_once_for_all_periods(gateway: PlanningGateway) -> None:
+    sql = "SELECT sum(n) AS n FROM products p, LATERAL (SELECT count(*) AS n FROM sales s WHERE s.product = p.product AND sold > DATE '{}') x"
+    first, second = (gateway.plan(sql.format(day)) for day in ("2024-04-20", "2024-02-02"))
+    assert first.statement is second.statement
+    assert gateway.world.run(second) == gateway.world.expected(second.sql)
 
 
 def test_parameter_next_to_a_constant_is_kept(gateway: PlanningGateway) -> None:

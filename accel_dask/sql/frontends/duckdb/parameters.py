@@ -61,6 +61,7 @@ _AROUND_SELECTS: Final = (
     exp.Subquery,
     exp.From,
     exp.Join,
+    exp.Lateral,
     exp.CTE,
     exp.With,
     exp.SetOperation,
