@@ -94,7 +94,8 @@ def is_sorted_set(function: exp.Expr) -> bool:
     match function.this if isinstance(function, exp.ArrayAgg | exp.GroupConcat) else None:
         case exp.Order(this=exp.Distinct(expressions=[value]), expressions=[key]):
             return bool(key.this == value)
-    return False
+        case _:
+            return False
 
 
 def _written_arguments(call: exp.Expr) -> tuple[Function | None, list[exp.Expr]]:

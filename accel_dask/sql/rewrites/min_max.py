@@ -78,7 +78,7 @@ def _calls_over(table: exp.Expr, names: Names) -> list[tuple[exp.Expr, exp.Expr,
         select.parent, names
     ):
         return []
-    calls, pending = [], [*map(bare, select.expressions)]
+    calls, pending = list[tuple[exp.Expr, exp.Expr, int]](), [*map(bare, select.expressions)]
     while pending:
         node = pending.pop()
         if isinstance(node, exp.Min | exp.Max) and has_only(node, "this"):
