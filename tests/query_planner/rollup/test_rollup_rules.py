@@ -155,7 +155,7 @@ join | select label, count(*) from airlines semi join flights using (carrier) gr
 join key x | select count(*) from flights join hops using (x)
 sum() of an expression of kind, x is not a measure | select sum(a.kind + x) from flights f join airlines a using (carrier)
 x is not a dimension | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = x)
-reads a time | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier and f."at" >= '2013-01-01 10:30')
+finer grain | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier and f."at" >= '2013-01-01 10:30')
 aggregates an outer column | select (select sum(f.carrier) from airlines limit 1) as n, count(*) from flights f
 might be correlated | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.s.y)
 might be correlated | select count(*) from flights f, (select f.carrier + 1 as next) n where next > 2
