@@ -26,6 +26,12 @@ def conjuncts_of(node: exp.Expr) -> list[exp.Expr]:
     return flat(node, exp.And)
 
 
+def conditions_of(clause: exp.Expr) -> list[exp.Expr]:
+    """Return the conjuncts of a WHERE clause or of a join's ON clause."""
+    condition = clause.this if isinstance(clause, exp.Where) else clause.args.get("on")
+    return conjuncts_of(condition) if condition is not None else []
+
+
 def flat(node: exp.Expr, connector: type[exp.Connector]) -> list[exp.Expr]:
     """Flatten a chain such as `a AND b AND c` into its operands, without using recursion."""
     found: list[exp.Expr] = []

@@ -42,7 +42,7 @@ from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.nodes import (
     clauses_of,
-    conjuncts_of,
+    conditions_of,
     has_only,
     own_nodes,
     own_select,
@@ -243,7 +243,7 @@ class Star:
     def _equalities(self) -> Iterator[_Equality]:
         columns = {id(node): column for node, column in self._references}
         for at, clause in enumerate(clauses_of(self._select, "joins", "where"), 1):
-            for condition in _conditions(clause):
+            for condition in conditions_of(clause):
                 is_negated = type(condition) is exp.Not
                 test = unparenthesized(condition.this) if is_negated else condition
                 sides = [columns.get(id(unparenthesized(x))) for x in test.iter_expressions()]
@@ -267,7 +267,7 @@ class Star:
             if own is self._clauses[0] and self._clauses[1].text("side") == "RIGHT":
                 own = self._clauses[1]
             is_inner = not own.text("side")
-            terms = len(_conditions(own)) + len(own.args.get("using") or ())
+            terms = len(conditions_of(own)) + len(own.args.get("using") or ())
             # An outer join must have no other condition, and USING has no text to keep one in.
             is_whole = clause is own and terms == 1
             is_plain = is_inner and not clause.text("side") and not own.args.get("using")
@@ -313,7 +313,7 @@ class Star:
         kept = [one for one in self._clauses if self._numbers.get(id(one.this)) not in removed]
         # The first remaining table loses its JOIN, so its conditions also move to WHERE.
         dropped = [one for one in self._clauses if not any(one is k for k in kept[1:])]
-        moved = [condition for one in dropped for condition in _conditions(one)]
+        moved = [condition for one in dropped for condition in conditions_of(one)]
         require(not any(condition.find(exp.Query) for condition in moved))
         # Any USING that disappears must be the join of a removed table.
         using = sum(len(one.args.get("using") or ()) for one in dropped)
@@ -361,12 +361,6 @@ def star_of(names: Names, fact: int) -> Star | None:
         if (star := Star(names, fact)).joins:
             return star
     return None
-
-
-def _conditions(clause: exp.Expr) -> list[exp.Expr]:
-    """Return the conjuncts of a WHERE clause or of a join's ON clause."""
-    condition = clause.this if isinstance(clause, exp.Where) else clause.args.get("on")
-    return conjuncts_of(condition) if condition is not None else []
 
 
 def _comparison_of(column: exp.Expr) -> exp.Expr:

@@ -16,7 +16,7 @@ from accel_dask.sql.bind.binder import join_type_of
 from accel_dask.sql.bind.known_values import KnownValues
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql, concatenated
-from accel_dask.sql.nodes import clauses_of, conjuncts_of, has_only
+from accel_dask.sql.nodes import clauses_of, conditions_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.clock import time_literal
 from accel_dask.sql.rewrites.constant_columns import must_keep_text
@@ -38,8 +38,7 @@ def period_edits(names: Names) -> Iterator[Edit]:
     known, text = KnownValues(names), SplicedText(parsed, ())
     for select in filterfalse(must_keep_text, selects):
         for clause in clauses_of(select, "joins", "where"):
-            condition = clause.this if isinstance(clause, exp.Where) else clause.args.get("on")
-            for conjunct in conjuncts_of(condition) if condition else ():
+            for conjunct in conditions_of(clause):
                 added = []
                 for time, operator, other in _comparisons(conjunct):
                     is_join = other.find(exp.Column) and _can_filter(clause, time, names)
