@@ -11,6 +11,7 @@ match an expression with a GROUP BY key.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -19,6 +20,8 @@ from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint, Lexicon
 
 MARKER: Final = "\1"
 """Starts the quoted name that replaces a condition. The condition's index follows."""
+is_time: Final = re.compile(r"'[0-9]{4}-[0-9]").match
+"""Tests whether a literal starts like a date."""
 
 
 class Part(NamedTuple):
@@ -78,11 +81,13 @@ class Divider:
         self._quote, self._scanner = quote, ConditionScanner(lexicon, disjunctions)
 
     def layout(self, query: Fingerprint) -> Layout | None:
-        """Return the layout of `query`, or None if it has no predicate that can be separated."""
+        """Return the layout of `query`, or None if no predicate or time can be separated."""
         if len(query.text) > MAX_LENGTH or "\0" in query.text:
             return None
         scanned = self._scanner.scan(query.key)
-        if scanned is None or not scanned.found or MARKER in scanned.code:
+        if scanned is None or MARKER in scanned.code:
+            return None
+        if not scanned.found and not (scanned.froms and any(map(is_time, query.literals))):
             return None
         code, parameters = scanned.code, scanned.parameters
 

@@ -6,7 +6,8 @@ inserted into translated SQL. A query is therefore handled in parts (see `layout
 - Each WHERE predicate is parsed once for all queries and values, and translated whenever a query
   runs. If it recurs in a query, the dialect can compile it into a function of its values.
 - The rest of the query is parsed and translated once, with a marker for each condition. Its
-  translation is reused while the session state that it has read is unchanged.
+  translation is reused while the session state that it has read is unchanged. If it recurs with
+  other dates or timestamps, the dialect can compile it into a function of those too.
 
 If that fails, the trees of the parts are joined and translated in one piece, which also reports the
 right error. The whole text is parsed only if a part cannot be parsed by itself.
@@ -25,7 +26,7 @@ from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 from accel_dask.errors import AccelError
 from accel_dask.sql.cache import MAX_INLINE_LENGTH, LockProvider, StatementCache
 from accel_dask.sql.compose import Deferred, Sql, excerpt, joined
-from accel_dask.sql.frontends.cache.layouts import Divider, Layout, Part, undivided
+from accel_dask.sql.frontends.cache.layouts import Divider, Layout, Part, is_time, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
 from accel_dask.sql.frontends.constructs import Volatile, contains
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint, Lexicon, LiteralValue
@@ -37,6 +38,8 @@ _T = TypeVar("_T")
 
 _MAX_VARIANTS: Final = 8
 """The number of translations of one query or predicate, for different settings and types."""
+_MAX_ATTEMPTS: Final = 2
+"""How often a query is compiled for its times in one state of the session."""
 _MAX_COMPILED: Final = 32
 """The number of predicates that stay compiled for one WHERE clause."""
 _ENTRY_BYTES: Final = 2048
@@ -45,6 +48,8 @@ _TREE_BYTES: Final = 100
 """The estimated size of a syntax tree for each character of SQL."""
 _PART_BYTES: Final = 30
 """The estimated size of composed SQL for each of its characters."""
+_BOUNDARY: Final = "\2\0"
+"""Encloses the number of each condition in the SQL of a `_CompiledQuery`."""
 
 
 class NotSeparable(Exception):
@@ -98,8 +103,7 @@ class _Clause(NamedTuple):
 
     condition: int
     scope: Any
-    length: int
-    """The length of the marker."""
+    marker: str
     following: str
     """The SQL up to the next condition."""
     compiled: dict[Predicate, list[tuple[Compiled, Reads]]]
@@ -115,6 +119,20 @@ class _Translation(NamedTuple):
     clauses: Sequence[_Clause]
     result: Any
     size: int
+    is_repeatable: bool
+
+    def serves(self, inputs: Hashable, context: object) -> bool:
+        return self.inputs == inputs and are_unchanged(self.reads, context)
+
+
+class _Request(NamedTuple):
+    """A query to translate."""
+
+    layout: Layout
+    literals: Sequence[str]
+    bound: Bound
+    context: Any
+    options: object
 
 
 class _Query(NamedTuple):
@@ -124,6 +142,18 @@ class _Query(NamedTuple):
     size: int
     tree: Any
     translations: Sequence[_Translation] = ()
+
+
+class _CompiledQuery(NamedTuple):
+    """A translation, and a function that returns its SQL for other times."""
+
+    example: _Translation
+    fill: Compiled
+
+    def pieces(self, times: Values, context: object) -> list[str] | None:
+        """Return the SQL before the first condition, and the SQL after each condition."""
+        sql = self.fill(times, context)
+        return sql.split(_BOUNDARY)[::2] if sql else None
 
 
 class CachingTranslator(ABC, Generic[_C, _R]):
@@ -176,6 +206,13 @@ class CachingTranslator(ABC, Generic[_C, _R]):
     ) -> Compiled:
         """Compile a predicate for values like `values`, or raise NotSeparable."""
 
+    def _compile_query(
+        self, tree: Any, indexes: Mapping[int, int], times: Values, context: _C, defer: Defer | None
+    ) -> Compiled:
+        """Compile a query for `times` like these, or raise NotSeparable; see `_parse_predicate`."""
+        del tree, indexes, times, context, defer
+        raise NotSeparable
+
     def _fingerprint(self, text: str) -> Fingerprint:
         """Return the fingerprint of `text`, which splitting has usually just computed."""
         latest = self._latest
@@ -207,17 +244,17 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             try:
                 layout = divided.layout
                 bound = self._bind(divided, fingerprint, parameters, is_locked)
-                rest = self._query(layout, fingerprint.literals, is_locked=is_locked)
+                request = _Request(layout, fingerprint.literals, bound, context, options)
                 try:
-                    return self._assemble(rest, layout, bound, context, options, is_locked)
+                    return self._assemble(self._for_times(request, is_locked), bound, context)
                 except _FAILURES:  # Cache the whole tree, so that it is not parsed below.
+                    rest = self._query(layout, fingerprint.literals, is_locked=is_locked)
                     build = partial(self._joined, rest.tree, layout, bound)
                     self._query(undivided(fingerprint.text), (), build, is_locked=is_locked)
             except _FAILURES:
                 pass
-        whole = undivided(fingerprint.text)
-        query = self._query(whole, (), is_locked=is_locked)
-        return self._assemble(query, whole, (), context, options, is_locked)
+        whole = _Request(undivided(fingerprint.text), (), (), context, options)
+        return self._assemble(self._translation(whole, is_locked)[1], (), context)
 
     def _divide(self, fingerprint: Fingerprint, *, is_locked: bool) -> _Divided | None:
         """Return the parts of a query, if it has a layout that the parser confirms."""
@@ -236,7 +273,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             # The entry keeps its predicates alive, but usually shares them with other entries.
             size = _TREE_BYTES * len(fingerprint.text) // 4
             self._cache.put(key, divided, _ENTRY_BYTES + size)
-        return divided if divided.predicates else None
+        return divided if divided.layout.rest.key else None
 
     def _script(self, text: str, split: Callable[[str], _T], *, is_locked: bool) -> _T:
         """Return the cached result of `split(text)`, which runs inside the compile lock."""
@@ -321,24 +358,82 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             bound.append(pairs)
         return bound
 
-    def _assemble(
-        self,
-        query: _Query,
-        layout: Layout,
-        bound: Bound,
-        context: _C,
-        options: object,
-        is_locked: bool,
-    ) -> tuple[str, _R]:
-        """Translate the predicates of a query, and insert them into the translation of the rest."""
+    def _translation(self, request: _Request, is_locked: bool) -> tuple[_Query, _Translation]:
+        """Return the query without its predicates, and its translation."""
+        layout, literals, bound, context, options = request
+        query = self._query(layout, literals, is_locked=is_locked)
         inputs = self._inputs(query.tree, options, layout, bound)
         for known in query.translations:
-            if known.inputs == inputs and are_unchanged(known.reads, context):
-                break
-        else:
-            if not is_locked:
-                raise _NeedsLock
-            known = self._add_translation(query, context, inputs, len(bound))
+            if known.serves(inputs, context):
+                return query, known
+        if not is_locked:
+            raise _NeedsLock
+        return query, self._add_translation(query, context, inputs, len(bound))
+
+    def _for_times(self, request: _Request, is_locked: bool) -> _Translation:
+        """Return the same as `_translation`, if possible from a query with other times."""
+        layout, literals, bound, context, options = request
+        own = [literals[number] for number in layout.rest.literals]
+        distinct = [*dict.fromkeys(filter(is_time, own))]
+        if not distinct or layout.rest.parameters:
+            return self._translation(request, is_locked)[1]
+        # The rules compare expressions, so the same times must be equal.
+        places = [distinct.index(one) if is_time(one) else one for one in own]
+        key = self._LEXICON, _CompiledQuery, layout.rest.key, *places
+        times = [*map(self._LEXICON.value, distinct)]
+        tree, variants = self._cache.get(key) or (None, ())
+        inputs = self._inputs(tree, options, layout, bound) if variants else None
+        valid = [one for one in variants if one.example.serves(inputs, context)]
+        for one in valid:
+            if pieces := one.pieces(times, context):
+                return self._with_pieces(one.example, pieces, request)
+        query, known = self._translation(request, is_locked)
+        if is_locked and known.is_repeatable and len(valid) < _MAX_ATTEMPTS:
+            if tree is not None:  # Most queries never recur with other times.
+                offsets = zip(layout.rest.text(literals)[1], places, strict=True)
+                indexes = {offset: place for offset, place in offsets if isinstance(place, int)}
+                new = self._compiled(query, known, indexes, times, context)
+                variants = (new, *variants)[:_MAX_VARIANTS]
+            self._cache.put(key, (query.tree, variants), query.size + known.size * len(variants))
+        return known
+
+    def _compiled(
+        self,
+        query: _Query,
+        known: _Translation,
+        indexes: Mapping[int, int],
+        times: Values,
+        context: _C,
+    ) -> _CompiledQuery:
+        """Compile `query`, whose translation for `times` is `known`."""
+        defer = (lambda index, _: f"{_BOUNDARY}{index}{_BOUNDARY}") if known.clauses else None
+        with suppress(*_FAILURES):
+            new = _CompiledQuery(
+                known, self._compile_query(query.tree, indexes, times, context, defer)
+            )
+            if known.sql and new.pieces(times, context) == [
+                known.start,
+                *(one.following for one in known.clauses),
+            ]:
+                return new
+        return _CompiledQuery(known, _NOT_COMPILED[0])
+
+    def _with_pieces(
+        self, example: _Translation, pieces: list[str], request: _Request
+    ) -> _Translation:
+        """Return `example` with other SQL. Only if its parts are needed do the rules run."""
+        start, *others = pieces
+        clauses = [a._replace(following=b) for a, b in zip(example.clauses, others, strict=True)]
+        sql = start + "".join([one.marker + one.following for one in clauses])
+
+        def parts() -> Sequence[str]:
+            composed = self._translation(request, is_locked=True)[1].sql
+            return [composed if composed == sql else sql]
+
+        return example._replace(sql=Deferred(sql, parts), start=start, clauses=clauses)
+
+    def _assemble(self, known: _Translation, bound: Bound, context: _C) -> tuple[str, _R]:
+        """Translate the predicates of a query, and insert them into the translation of the rest."""
         if known.sql is None:
             raise NotSeparable
         if not known.clauses:
@@ -377,7 +472,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
                 for index, (predicate, values) in enumerate(bound[clause.condition])
             ]
             condition = Sql("({})", joined(" AND ", tests)) if len(tests) > 1 else tests[0]
-            replacements.append((position, position := position + clause.length, condition))
+            replacements.append((position, position := position + len(clause.marker), condition))
             position += len(clause.following)
         composed = excerpt(known.sql or "", 0, position, replacements)
         return composed.parts if composed == sql else [sql]
@@ -420,14 +515,21 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         template = SqlTemplate.parse(sql) if count else SqlTemplate((sql,), ())
         start, *pieces = template.pieces[::2]
         pairs = zip(template.slots, pieces, strict=True)
-        clauses = [_Clause(*deferred[n], len(marker(n)), following, {}) for n, following in pairs]
+        clauses = [_Clause(*deferred[n], marker(n), following, {}) for n, following in pairs]
         # The translation can omit a condition, whose errors must still be reported.
         is_complete = len({clause.condition for clause in clauses}) == count
         size = (
             _ENTRY_BYTES + _CLAUSE_BYTES * len(clauses) + _PART_BYTES * len(sql) + len(str(inputs))
         )
         new = _Translation(
-            inputs, log.reads, sql if is_complete else None, start, clauses, result, size
+            inputs,
+            log.reads,
+            sql if is_complete else None,
+            start,
+            clauses,
+            result,
+            size,
+            log.is_repeatable,
         )
         if log.is_repeatable:
             latest = (new, *query.translations)[:_MAX_VARIANTS]

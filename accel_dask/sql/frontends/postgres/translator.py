@@ -6,6 +6,7 @@ import dataclasses
 import re
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import nullcontext
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
@@ -37,6 +38,7 @@ from accel_dask.sql.frontends.postgres.syntax.tree import (
     Operation,
     QueryText,
     QueryTree,
+    Select,
     SessionCall,
     Statement,
 )
@@ -50,11 +52,13 @@ from accel_dask.sql.frontends.postgres.translate.queries import (
     translate,
 )
 from accel_dask.sql.frontends.postgres.translate.scope import Scope
+from accel_dask.sql.frontends.postgres.translate.selects import has_grouping_sets
 from accel_dask.sql.frontends.postgres.translate.tracing import compile_by_tracing
 from accel_dask.sql.frontends.postgres.translate.values import Value, negated
 from accel_dask.sql.frontends.postgres.types import PgType
 from accel_dask.sql.lexer.fingerprint import POSTGRES, LiteralValue
 from accel_dask.sql.lexer.rules import WHITESPACE
+from accel_dask.sql.templates import SqlTemplate
 
 _QUERY: Final = re.compile(r"(?:select|with)\b|\(", re.IGNORECASE)
 
@@ -254,6 +258,39 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
         own.defer = None  # Otherwise only the garbage collector could free the context.
         return found.sql, _Result(replace(found, sql=""), own.datasets, own.parameters.kinds)
 
+    def _compile_query(
+        self,
+        tree: QueryTree,
+        indexes: Mapping[int, int],
+        times: Values,
+        context: Context,
+        defer: Defer | None,
+    ) -> Compiled:
+        # Each occurrence of a time must be replaceable, so each gets an index of its own.
+        numbers, replaceable = [*indexes.values()], set[int]()
+        own = {offset: index for index, offset in enumerate(indexes)}
+        build = _builder(tree, own, [times[number] for number in numbers], replaceable)
+        if build is None or len(replaceable) < len(own) or _has_grouping_sets(tree):
+            raise NotSeparable
+
+        def condition(index: int, clause: _Clause) -> str:
+            assert defer is not None
+            # The predicates will be translated in the scope of a query with other times.
+            for source in (level.source for level in clause.scope.levels()):
+                for _, value in chain(source.columns, *source.tables.values()):
+                    if value.text is not None or SqlTemplate.parse(value.sql).slots:
+                        raise NotSeparable
+            return defer(index, clause)
+
+        def translated(variables: Values) -> str:
+            query, log = build([variables[number] for number in numbers]), ReadLog(self._NOT_INPUTS)
+            sql, result = self._translate_query(query, context, log, None, defer and condition)
+            if result.translation.row is not None:
+                raise NotSeparable
+            return sql
+
+        return compile_by_tracing(translated, times)
+
     def _translate_predicate(
         self,
         tree: _Predicate,
@@ -298,6 +335,14 @@ def _copy(context: Context, datasets: Mapping[str, Sequence[Column]]) -> Context
         asks_for_public=context.asks_for_public,
         datasets=dict(datasets),
     )
+
+
+def _has_grouping_sets(node: object) -> bool:
+    """Return whether the result could depend on whether two spellings mean the same time."""
+    if isinstance(node, Select) and has_grouping_sets(node):
+        return True
+    children = astuple(node) if isinstance(node, Struct) else node
+    return isinstance(children, tuple) and any(map(_has_grouping_sets, children))
 
 
 def _no_subquery(*_: object) -> Any:

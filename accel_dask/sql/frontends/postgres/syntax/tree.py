@@ -24,7 +24,8 @@ class Constant(Struct, frozen=True):
         return isinstance(other, Constant) and (self.text, self.kind) == (other.text, other.kind)
 
     def __hash__(self) -> int:
-        return hash(self.text)
+        # While a translation is traced, equal values share one object that must not be read.
+        return hash(self.text) if isinstance(self.text, str) else id(self.text)
 
 
 class Parameter(Struct, frozen=True):

@@ -1,12 +1,12 @@
-"""Compiles a predicate into a function of its values, by watching one translation.
+"""Compiles a predicate or query into a function of its values, by watching one translation.
 
-The predicate is translated with a `Variable` in place of each value's text. The rules can use a
+It is translated with a `Variable` in place of each value's text. The rules can use a
 variable in three ways:
 
 - They pass it to a `traceable` function, which parses constants. The call is repeated for each new
   value, and must return the same type.
 - They use a string method. The call is repeated too, and must return the same result.
-- Anything else raises TypeError, and the predicate is not compiled.
+- Anything else raises TypeError, and nothing is compiled.
 
 A new value that passes these checks takes the same path through the rules. Only the SQL of its
 constants differs.
@@ -49,8 +49,17 @@ class Trace:
     def __init__(self, text: str, mark: Callable[[Trace, int], str]) -> None:
         """Start a trace. `mark` returns the SQL that stands for the constant of a step."""
         self.steps: list[_Step] = []
+        self._indexes: dict[str, int] = {}
         self.mark = mark
         self.variable = Variable(self, -1, text)
+
+    def add(self, step: _Step) -> int:
+        """Return the index of `step`. Equal calls share one, so that they give equal SQL."""
+        # Types that are equal can still differ in their scale.
+        index = self._indexes.setdefault(repr(step), len(self.steps))
+        if index == len(self.steps):
+            self.steps.append(step)
+        return index
 
     def repeat(self, text: str) -> list[str] | None:
         """Return the SQL of each step for the value `text`, or None if a check fails.
@@ -87,12 +96,12 @@ class Variable:
 
     def derive(self, function: Callable[..., Any], arguments: tuple[object, ...]) -> Any:
         """Return the constant `function(text, *arguments)`, with a variable as its text."""
-        value, steps = function(self._text, *arguments), self._trace.steps
+        value = function(self._text, *arguments)
         if not value.text:
             raise TypeError
-        steps.append(_Step(self._step, function, arguments, value.type, is_constant=True))
-        text = Variable(self._trace, len(steps) - 1, value.text)
-        return replace(value, sql=self._trace.mark(self._trace, len(steps) - 1), text=text)
+        step = self._trace.add(_Step(self._step, function, arguments, value.type, is_constant=True))
+        text = Variable(self._trace, step, value.text)
+        return replace(value, sql=self._trace.mark(self._trace, step), text=text)
 
     def as_string(self) -> str:
         """Return the SQL that stands for this text as a string literal."""
@@ -102,7 +111,7 @@ class Variable:
         if any(isinstance(argument, Variable) for argument in arguments):
             raise TypeError
         result = function(self._text, *arguments)
-        self._trace.steps.append(_Step(self._step, function, arguments, result, is_constant=False))
+        self._trace.add(_Step(self._step, function, arguments, result, is_constant=False))
         return result.copy() if isinstance(result, list) else result
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
@@ -149,8 +158,9 @@ def compile_by_tracing(translate: Callable[[Values], str], values: Values) -> Co
     marks: list[tuple[Trace, int]] = []
 
     def mark(trace: Trace, step: int) -> str:
-        marks.append((trace, step))
-        return marker(len(marks) - 1)
+        if (trace, step) not in marks:
+            marks.append((trace, step))
+        return marker(marks.index((trace, step)))
 
     # The rules distinguish a list of one item, but treat all items after the first alike.
     strings = [value[:2] if type(value) is tuple else (value,) for value in values]
