@@ -56,7 +56,7 @@ const bytes = await received(await query(ARROW));
 const found = {
   json: await attempt(async () => (await (await query("application/json")).json()).rows),
   csv: await attempt(async () => (await (await query("text/csv")).text()).length),
-  arrow: await attempt(async () => columns(await tableFromIPC(query(ARROW)))),
+  arrow: await attempt(async () => columns(tableFromIPC(await (await query(ARROW)).arrayBuffer()))),
   savedBytes: bytes.length,
   savedRows: await attempt(() => tableFromIPC(bytes).numRows),
 };
