@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
@@ -18,9 +18,8 @@ from accel_dask.query_planner.prune.bounds import extremum_of
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
-from accel_dask.sql.calls import is_in_aggregate
 from accel_dask.sql.constants import Evaluator, evaluator
-from accel_dask.sql.frontends.duckdb.parameters import parameterized
+from accel_dask.sql.frontends.duckdb.parameters import parameterized, with_shared_times
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.constant_columns import constant_edits, parameterized_constants
 from accel_dask.sql.rewrites.enum_order import with_enum_order
@@ -34,12 +33,12 @@ from accel_dask.sql.tree import Edit, Values
 def bound_statement(
     statement: Statement,
     context: PlanContext,
-    stores_periods: Callable[[Sequence[DatasetRoute]], bool] = lambda _: False,
+    stored_times: Callable[[Sequence[DatasetRoute]], Set[int]] = lambda _: frozenset(),
 ) -> Names:
     """Bind `statement`, and apply the rewrites that every run needs.
 
-    The bound statement depends on no statistic, and only on the literals in `ParsedQuery.fixed`.
-    Those include the times inside aggregates if `stores_periods` holds for the statement's tables.
+    The bound statement depends on no statistic, and only on its fixed literals and assumptions.
+    The `stored_times` of its tables do not become parameters outside conditions.
 
     Raises:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
@@ -48,14 +47,11 @@ def bound_statement(
     tenant, quota, has_definitions = context.tenant, context.quota, context.has_definitions
     parsed = statement.unshared(tenant, quota)
     routes = resolve(parsed, tenant, context.routing)
-    if stores_periods(routes):
-        values = tuple(one for one in parsed.literals if not is_in_aggregate(one.node))
-        others = (one.number for one in parsed.literals if is_in_aggregate(one.node))
-        parsed = replace(parsed, literals=values, fixed=tuple(sorted((*parsed.fixed, *others))))
     # Authorization has added the ENUM casts of a statement with views or grants, from the types
     # that the user can see. Elsewhere they depend on the labels that the statement compares.
     if not has_definitions and (cast := with_enum_order(parsed, routes, tenant, quota)):
         parsed = replace(cast, fixed=tuple(range(len(statement.fingerprint.literals))))
+    parsed = with_shared_times(parsed, statement.fingerprint.literals, stored_times(routes))
     names = bound(parameterized(parsed), routes, has_definitions=has_definitions)
     if not has_definitions:  # Otherwise `accel_dask.access` has checked the visible columns.
         check_columns(names)
@@ -102,18 +98,19 @@ class StatisticsParameters(NamedTuple):
 
 
 def with_statistics(
-    names: Names, literals: int, context: PlanContext
+    names: Names, context: PlanContext
 ) -> tuple[Names, StatisticsParameters] | None:
-    """Apply `min_max_edits` to a statement with this number of `literals`, if a condition gains."""
+    """Apply `min_max_edits` to a statement, if a condition gains."""
     if len(names.scans) < 2 or not names.bindings.is_complete:
         return None
+    values = names.parsed.assumptions.with_derived(names.parsed.assumptions.examples)
     try:
-        edits, extrema = min_max_edits(names, literals)
+        edits, extrema = min_max_edits(names, len(values))
         if not edits:
             return None
         names = _edited(names, edits, context)
         constants = [*map(evaluator, parameterized_constants(names.parsed))]
-        edits = [*constant_edits(names, ["''"] * literals + [one.example for one in extrema])]
+        edits = [*constant_edits(names, [*values, *(one.example for one in extrema)])]
         if not edits:
             return None
         names = _edited(names, edits, context)

@@ -2,6 +2,8 @@
 
 `compile_query` depends on no parameter's value and no statistic, so its result serves every
 statement with the same fingerprint and fixed literals, in every epoch that has the same columns.
+The values must only satisfy its `Assumptions`.
+
 `CompiledQuery.plan` runs for each statement. It prunes shards, chooses rollups, checks the limits,
 chooses executors and prints their SQL.
 """
@@ -16,7 +18,6 @@ from operator import attrgetter
 from typing import Final, NamedTuple, cast
 
 from msgspec import structs
-from sqlglot import exp
 
 from accel_dask.errors import LimitExceeded
 from accel_dask.model.datasets.dataset import ColdPolicy
@@ -50,7 +51,7 @@ from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.query_planner.query_limits import check_scan_limits, limited_series
 from accel_dask.query_planner.repeatable import why_not_repeatable
 from accel_dask.query_planner.rollup.rollups import Choice, RollupChooser
-from accel_dask.query_planner.rollup.stored import may_compute, stores_periods
+from accel_dask.query_planner.rollup.stored import may_compute, stored_times
 from accel_dask.query_planner.rollup.variants import Variant, Variants
 from accel_dask.query_planner.route import route, shard_reads
 from accel_dask.query_planner.sharing.tiles import TileCompiler
@@ -60,11 +61,9 @@ from accel_dask.sql.bind.resolve import parameter_types, resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
-from accel_dask.sql.calls import is_in_aggregate
 from accel_dask.sql.frontends.duckdb.checks import check_complexity
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
-from accel_dask.sql.tree import parameter_of
 
 _MAX_PRINTERS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
@@ -83,9 +82,12 @@ def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If one of its datasets has no epoch that is ready.
     """
-    names = bound_statement(statement, context, stores_periods)
-    found = with_statistics(names, len(statement.fingerprint.literals), context)
-    return _compiled(names, context, found and (_compiled(found[0], context), found[1]))
+    names = bound_statement(statement, context, stored_times)
+    found = with_statistics(names, context)
+    query = _compiled(names, context, found and (_compiled(found[0], context), found[1]))
+    if names.parsed.times:
+        query.stored_times = stored_times(resolve(names.parsed, context.tenant, context.routing))
+    return query
 
 
 _WithStatistics = tuple["CompiledQuery", StatisticsParameters]
@@ -104,6 +106,10 @@ class NeedsWholeStatement(Exception):
     The conditions of a distributed query decide which rows each executor sends, and an expression
     in a filter can be a dimension of a rollup.
     """
+
+
+class NeedsOwnCompilation(Exception):
+    """Raised if matching a rollup has added an assumption that the statement's values violate."""
 
 
 class _Reading(NamedTuple):
@@ -157,10 +163,9 @@ class CompiledQuery:
         self._tables_by_dataset = [tables[dataset] for dataset in sorted(tables)]
         self.parameters: Final = parameter_types(names) if names.parsed.marks else ()
         """See `QueryPlan.parameters`."""
-        values = (
-            one for one in names.parsed.find_all(exp.Literal) if parameter_of(one) is not None
-        )
-        self._aggregates_values = any(map(is_in_aggregate, values))
+        self.assumptions: Final = names.parsed.assumptions
+        self.stored_times: frozenset[int] | None = None
+        """The times in rollups that were not made parameters, if the statement has any times."""
         self._not_repeatable = why_not_repeatable(names.parsed, partial(may_read, names))
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
         self._rollups = RollupChooser(self.names)
@@ -196,7 +201,8 @@ class CompiledQuery:
             resolve(parsed, context.tenant, routing)  # It raises the error, if there is one.
         routes: tuple[DatasetRoute, ...] = found  # type: ignore[assignment]
         columns = [*map(_COLUMNS, routes)]
-        if columns != self._columns or (self._aggregates_values and stores_periods(routes)):
+        has_new_times = self.stored_times is not None and stored_times(routes) - self.stored_times
+        if columns != self._columns or has_new_times:
             return None
         # A new epoch has new objects for equal columns, and identical objects compare faster.
         self._columns = columns
@@ -233,6 +239,7 @@ class CompiledQuery:
             QueryError: If the statement exceeds a limit or cannot be distributed.
             NotResident: If no executor can run it at the moment.
             NeedsWholeStatement: If the filters in `arguments` must be compiled with the tile.
+            NeedsOwnCompilation: If the compilation turns out not to serve these values.
         """
         if plan := self._plan_with_statistics(sql, arguments, routes, context, compile_lock):
             return plan
@@ -247,6 +254,8 @@ class CompiledQuery:
             if found.base_rows < reading.base_rows and found.chosen:
                 with suppress(LimitExceeded):
                     return examined.plan(sql, arguments, others, context, compile_lock)
+        if self.assumptions.violated_by(arguments.values):
+            raise NeedsOwnCompilation
         query, tables, datasets, own, chosen, _ = reading
         parsed, filtered = query.names.parsed, own.columns()
         if any(n not in chosen and may_compute(datasets[n].route, c) for n, c in filtered.items()):
@@ -254,7 +263,7 @@ class CompiledQuery:
         scans, used = datasets.copy(), pruned.copy()
         for number, choice in chosen.items():
             scans[number] = used[tables[number]] = choice.scan
-        series = limited_series(parsed.series, scans, context) if parsed.series else ()
+        series = limited_series(parsed.series, own.values, scans, context) if parsed.series else ()
         verdict = query.estimator.verdict(scans, series)
         check_scan_limits(verdict, scans, context)
         seed = context.seed or arguments.text

@@ -12,7 +12,12 @@ from accel_dask.model.counted import counted
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.compiled import CompiledQuery, NeedsWholeStatement, compile_query
+from accel_dask.query_planner.compiled import (
+    CompiledQuery,
+    NeedsOwnCompilation,
+    NeedsWholeStatement,
+    compile_query,
+)
 from accel_dask.query_planner.filters import Arguments, Split, split
 from accel_dask.query_planner.plan import PartInput, PlanContext, QueryPlan
 from accel_dask.sql.bind.lineage import Lineage, lineage_of
@@ -53,11 +58,14 @@ def plan_query(
     found = _cached(fingerprint, context, cache)
     if not found and cache and (parts := _in_parts(statement, context, cache, compile_lock)):
         tile, routes, arguments = parts
-        with suppress(NeedsWholeStatement):
+        with suppress(NeedsOwnCompilation, NeedsWholeStatement):
             return tile.plan(statement.text, arguments, routes, context, compile_lock)
     query, routes = found or compiled(statement, context, cache, compile_lock)
-    arguments = Arguments(fingerprint.text, fingerprint.literals)
-    return query.plan(statement.text, arguments, routes, context, compile_lock)
+    arguments = Arguments(fingerprint.text, query.assumptions.with_derived(fingerprint.literals))
+    try:
+        return query.plan(statement.text, arguments, routes, context, compile_lock)
+    except NeedsOwnCompilation:
+        return plan_query(statement, context, cache, compile_lock)
 
 
 def compiled_tile(
@@ -109,7 +117,7 @@ def _compiled_part(
         )
     except QueryError:  # Only the whole statement gives the right position and priority.
         return None, (), ()
-    return query, routes, own.literals
+    return query, routes, query.assumptions.with_derived(own.literals)
 
 
 def _in_parts(
@@ -155,7 +163,7 @@ def compiled(
     parsed = query.names.parsed
     if cache is not None:
         size = _BYTES_PER_NODE * query.nodes + 4 * len(parsed.text)
-        cache.put(query, _inputs(context), fingerprint, parsed.fixed, size)
+        cache.put(query, _entry(fingerprint, context, cache)[1], fingerprint, parsed.fixed, size)
     return query, resolve(parsed, context.tenant, context.routing)
 
 
@@ -163,10 +171,22 @@ def _inputs(context: PlanContext) -> Hashable:
     return context.tenant, context.has_definitions
 
 
+def _entry(
+    fingerprint: Fingerprint, context: PlanContext, cache: StatementCache
+) -> tuple[CompiledQuery | None, Hashable]:
+    """Return the compilation whose assumptions hold, and the inputs under which it belongs."""
+    inputs = _inputs(context)
+    while (query := cache.get(CompiledQuery, inputs, fingerprint)) and (
+        difference := query.assumptions.violated_by(fingerprint.literals)
+    ):
+        inputs = inputs, difference
+    return query, inputs
+
+
 def _cached(
     fingerprint: Fingerprint, context: PlanContext, cache: StatementCache | None
 ) -> tuple[CompiledQuery, tuple[DatasetRoute, ...]] | None:
-    query = cache.get(CompiledQuery, _inputs(context), fingerprint) if cache else None
+    query = _entry(fingerprint, context, cache)[0] if cache else None
     if query is None or (routes := query.routes(context)) is None:
         return None
     return query, routes
@@ -184,8 +204,8 @@ def shards_to_read(
         QueryError, NotResident: See `plan_query`.
     """
     query, routes = compiled(statement, context, cache, compile_lock)
-    arguments = Arguments(statement.text, statement.fingerprint.literals)
-    return tuple(query.scans(routes, arguments, context)[0])
+    values = query.assumptions.with_derived(statement.fingerprint.literals)
+    return tuple(query.scans(routes, Arguments(statement.text, values), context)[0])
 
 
 def result_lineage(statement: Statement, context: PlanContext) -> Lineage:

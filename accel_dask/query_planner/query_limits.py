@@ -10,6 +10,7 @@ from accel_dask.errors import ScanLimit
 from accel_dask.query_planner.plan import PlanContext, Series, Verdict
 from accel_dask.query_planner.series import counted_series
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.tree import Values
 
 
 def check_scan_limits(verdict: Verdict, scans: Sequence[Scan], context: PlanContext) -> None:
@@ -37,7 +38,7 @@ def check_scan_limits(verdict: Verdict, scans: Sequence[Scan], context: PlanCont
 
 
 def limited_series(
-    calls: Sequence[exp.Expr], scans: Sequence[Scan], context: PlanContext
+    calls: Sequence[exp.Expr], values: Values, scans: Sequence[Scan], context: PlanContext
 ) -> tuple[Series, ...]:
     """Return the query's `range` and `generate_series` calls with their row counts.
 
@@ -48,7 +49,7 @@ def limited_series(
         TextLimit, UnsupportedQuery: See `counted_series`.
     """
     limit, read = context.quota.max_scan_rows, sum(scan.rows or 0 for scan in scans)
-    series = counted_series(calls, limit - read)
+    series = counted_series(calls, values, limit - read)
     generated = sum(one.rows for one in series)
     if generated > read and generated + read > limit:
         raise ScanLimit(

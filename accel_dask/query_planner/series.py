@@ -1,8 +1,8 @@
 """Limits the number of values that `range` and `generate_series` produce.
 
 If the arguments are constants, the length of the series is computed during planning. If they use
-parameters or the current time, the length can change each time the statement runs. Such a series is
-given a maximum length, which DuckDB checks before it produces the first row.
+bound values or the executor's clock, the length is unknown. Such a series is given a
+maximum length, which DuckDB checks before it produces the first row.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from sqlglot import exp
 from accel_dask.errors import TextLimit, UnsupportedQuery
 from accel_dask.model.names import quoted_text
 from accel_dask.query_planner.plan import Series
+from accel_dask.sql.bind.known_values import series_arguments
 from accel_dask.sql.constants import DAY_MICROSECONDS, TIMES, constant_of
 from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LIST
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, called
+from accel_dask.sql.tree import Edit, Values, called
 
 MAX_OPEN_SERIES: Final = 1_000_000
 """The maximum row count of a series in a FROM clause when its bounds are not constant."""
@@ -29,7 +30,9 @@ DuckDB builds each of these series as a list in memory.
 """
 
 
-def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, ...]:
+def counted_series(
+    calls: Sequence[exp.Expr], values: Values, spare_rows: int
+) -> tuple[Series, ...]:
     """Return a `Series` with the maximum row count for each `range` or `generate_series` call.
 
     `spare_rows` is `max_scan_rows` minus the rows that the query reads from its tables.
@@ -39,7 +42,7 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
         UnsupportedQuery: If a series is used as a list outside `unnest`, and its bounds are not
             constant.
     """
-    counts = [_count(call) for call in calls]
+    counts = [_count(call, values) for call in calls]
     allowance = max(spare_rows - sum(filter(None, counts)), 0) // max(counts.count(None), 1)
     unnested = MAX_UNNESTED // max(sum(map(_is_unnested, calls)), 1)
     series = []
@@ -154,27 +157,24 @@ def _is_unnested(call: exp.Expr) -> bool:
     return is_source or not select.args.get("from_")
 
 
-def _count(call: exp.Expr) -> int | None:
+def _count(call: exp.Expr, values: Values) -> int | None:
     """Return the number of values in the series, or None if its arguments are not constants.
 
     A step in months is counted as 28 days per month, so the result may be too high.
     """
-    numbers = [number for number in map(_number, call.expressions) if number is not None]
-    if len(numbers) != len(call.expressions):
-        return None
-    start, stop, step = (0, numbers[0], 1) if len(numbers) == 1 else (*numbers, 1)[:3]
-    if not step:
+    start, stop, step = (_number(one, values) for one in series_arguments(call))
+    if start is None or stop is None or not step:
         return None
     steps, rest = divmod(stop - start, step)
     return max(steps + bool(rest or called(call) == "generate_series"), 0)
 
 
-def _number(argument: exp.Expr) -> int | None:
+def _number(argument: exp.Expr, values: Values) -> int | None:
     """Return the value of a constant argument as an integer, or None if it is not a constant.
 
     Dates, timestamps and intervals are converted to microseconds.
     """
-    constant = constant_of(argument)
+    constant = constant_of(argument, values)
     if constant is None or constant.kind not in {"integer", "interval", *TIMES}:
         return None
     if constant.months * int(constant.value) < 0:

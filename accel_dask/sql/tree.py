@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from sqlglot import exp
 
 from accel_dask.model.names import folded
+from accel_dask.sql.assumptions import Assumptions
 from accel_dask.sql.templates import marker_index
 
 _T = TypeVar("_T")
@@ -197,6 +198,10 @@ class ParsedQuery:
     """The literals that can be parameters. Only `parse_fingerprint` finds them."""
     fixed: tuple[int, ...] = ()
     """The indexes in `Fingerprint.literals` of all other literals, such as a LIMIT count."""
+    times: tuple[int, ...] = ()
+    """The indexes of the literals, fixed or not, that might be times in repeated expressions."""
+    assumptions: Assumptions = field(default_factory=Assumptions, repr=False, compare=False)
+    """The statements that are rewritten from this one share this object."""
     _owner: TreeOwner = field(default_factory=TreeOwner, repr=False, compare=False)
     """The copies that `dataclasses.replace` makes share this object."""
 

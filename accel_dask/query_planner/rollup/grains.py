@@ -25,15 +25,17 @@ from typing import Final, Literal
 from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, GRAINS, UNIFORM_GRAINS, serves
+from accel_dask.query_planner.rollup.boundaries import starts_bucket
 from accel_dask.query_planner.rollup.zones import is_zone_aligned
+from accel_dask.sql.bind.known_values import assumed
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE_TYPES,
     DAY_MICROSECONDS,
     SECOND,
     TIME_TYPES,
-    TIMES,
     UNITS,
+    Constant,
     constant_of,
     conversion_of,
     is_plain_type,
@@ -74,6 +76,8 @@ _EXACT_IN_DOUBLE: Final = 4_102_444_800 * SECOND
 
 For earlier times, the rounding errors of two DOUBLE divisions cannot move a time to another bucket.
 """
+ERA: Final = 1461 * DAY_MICROSECONDS
+"""Times are rounded to this length, so that one proof serves many statements."""
 
 TimeRange = tuple[int, int]
 """The earliest and the latest time, in microseconds since 1970."""
@@ -284,8 +288,9 @@ class BucketProof:
         if months:
             return self._rounded("month") if origin is None and not length else None
         # The default origin is a midnight.
-        start = 0 if origin is None else _instant(origin)
-        is_aligned = start is not None and self._is_multiple(start) and self._is_multiple(length)
+        is_aligned = self._is_multiple(length) and (
+            origin is None or assumed(self._names.parsed, origin, starts_bucket, self._grain)
+        )
         return _CONSTANT if is_aligned else None
 
     # Arithmetic
@@ -293,8 +298,8 @@ class BucketProof:
     def _folded(self, node: exp.Expr) -> _Constant:
         """Evaluate a node whose operands are all constant within a bucket.
 
-        The result is then constant too. Its exact value matters in divisors and CASE conditions. It
-        is unknown if it depends on a parameter, because the proof must hold for all values.
+        The result is then constant too. Its exact value matters in divisors and CASE conditions. A
+        number is unknown if it depends on a parameter, because the proof must hold for all values.
         """
         numbers = [self._number(one).number for one in node.iter_expressions()]
         if isinstance(node, exp.And | exp.Or):
@@ -308,6 +313,8 @@ class BucketProof:
         if is_cast and numbers[0] in {0, 1}:  # such as the result of a comparison
             return _Constant(numbers[0], is_integer=True)
         known = None if node.is_string else constant_of(node)
+        if known is None and called(node) in {"isinf", "isfinite"}:
+            known = assumed(self._names.parsed, node, _truth)
         if known is None or known.kind not in {"boolean", "integer", "decimal", "double"}:
             return _CONSTANT
         number = int(known.value)
@@ -328,10 +335,10 @@ class BucketProof:
             is_exact = (left.form, right.form) in {("time", "interval"), ("integer", "integer")}
             return _CONSTANT if is_exact and isinstance(node, exp.Sub) else None
         if left.form == "integer":
-            shift = self._number(operand)
-            if shift.is_integer and shift.number is not None and self._is_multiple(shift.number):
-                by = shift.number if isinstance(node, exp.Add) else -shift.number
-                return replace(left, range=left.range and (left.range[0] + by, left.range[1] + by))
+            if shift := self._shift(operand):
+                low, high = shift if isinstance(node, exp.Add) else (-shift[1], -shift[0])
+                times = left.range and (left.range[0] + low, left.range[1] + high)
+                return replace(left, range=times)
         elif left.form == "time":
             if isinstance(node, exp.Sub) and self._names.type_of(operand) in {
                 TIMESTAMP,
@@ -340,6 +347,16 @@ class BucketProof:
                 return _Advancing("interval", None)
             return self._shifted(left, operand.unnest())
         return None
+
+    def _shift(self, node: exp.Expr) -> TimeRange | None:
+        """Return the bounds of a constant integer, if it is a whole number of buckets."""
+        known = self._number(node)
+        if (by := known.number) is not None:
+            return (by, by) if known.is_integer and self._is_multiple(by) else None
+        is_uniform = self._grain in UNIFORM_GRAINS
+        return (
+            assumed(self._names.parsed, node, _whole_buckets, self._length) if is_uniform else None
+        )
 
     def _shifted(self, time: _Advancing, interval: exp.Expr) -> _Value:
         """Evaluate `time` plus or minus the constant `interval`."""
@@ -466,9 +483,15 @@ def _widened(times: TimeRange | None, by: int) -> TimeRange | None:
     return None if times is None else (times[0] - by, times[1] + by)
 
 
-def _instant(node: exp.Expr) -> int | None:
-    known = constant_of(node)
-    return int(known.value) if known is not None and known.kind in TIMES else None
+def _truth(value: Constant) -> Constant | None:
+    return value if value.kind == "boolean" else None
+
+
+def _whole_buckets(shift: Constant, length: int) -> TimeRange | None:
+    """Return rough bounds of an integer if it is a multiple of `length`, and else None."""
+    if shift.kind != "integer" or (number := int(shift.value)) % length:
+        return None
+    return number - number % ERA, number + -number % ERA
 
 
 def _interval(node: exp.Expr) -> tuple[int, int] | None:

@@ -70,7 +70,7 @@ from accel_dask.sql.nodes import (
 )
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
-from accel_dask.sql.tree import Edit, called
+from accel_dask.sql.tree import Edit, called, parameter_of
 from accel_dask.sql.types import FLOATS
 
 _CLAUSES: Final = frozenset(
@@ -164,9 +164,21 @@ def _described(function: str, arguments: list[exp.Expr]) -> str:
     return f"{function}() of an expression of {', '.join(columns) or 'constants'}"
 
 
-def _as_column(node: int) -> Expression:
-    """Return a column of another table that stands for the condition with the ID `node`."""
-    return expressions.column(str(node), "BOOLEAN", "\0")
+def _as_column(node: int, kind: str = "BOOLEAN") -> Expression:
+    """Return a column of another table that stands for the expression with the ID `node`."""
+    return expressions.column(str(node), kind, "\0")
+
+
+def _around_parameters(call: exp.Expr) -> Iterator[exp.Expr]:
+    """Yield the cast or comparison that gives each parameter in `call` a type."""
+    for literal in call.find_all(exp.Literal):
+        typed = (
+            literal.parent
+            if type(literal.parent) is exp.Cast
+            else literal.find_ancestor(exp.Predicate)
+        )
+        if typed and parameter_of(literal) is not None:
+            yield typed
 
 
 class RollupMatch:
@@ -447,17 +459,19 @@ class RollupMatch:
         return Edit(start=start, end=end, replacement=new)
 
     def _over_periods(self, row: Function, call: exp.Expr, suffix: str, fact: Fact) -> str | None:
-        """Like `_over_measures`, but evaluate the CASE conditions on a time for each rollup row."""
+        """Like `_over_measures`, but evaluate periods and parameters for each rollup row."""
         cases = [case for case in call.find_all(exp.Case) if case.this is None]
-        periods: dict[int, str] = {}
+        nodes, periods = [*_around_parameters(call)], dict[int, str]()
         for condition in (arm.this for case in cases for arm in case.args["ifs"]):
             names = (self._own_column(one, fact) for one in condition.find_all(exp.Column))
             if any(name and grains_of(fact.columns[name].type) for name in names):
-                self._check_inside(condition, fact)
-                (start, end), edits = self._span(condition), self.computed.edits()
-                # A dimension can have replaced the whole CASE.
-                if not any(edit.start < start < edit.end for edit in edits):
-                    periods[id(condition)] = Sql("({})", self._text.cut(start, end, edits))
+                nodes.append(condition)
+        for node in nodes:
+            self._check_inside(node, fact)
+            (start, end), edits = self._span(node), self.computed.edits()
+            # A dimension can have replaced the whole CASE.
+            if not any(edit.start < start < edit.end for edit in edits):
+                periods[id(node)] = Sql("({})", self._text.cut(start, end, edits))
         return self._over_measures(row, call, suffix, fact, periods) if periods else None
 
     def _over_measures(
@@ -508,7 +522,10 @@ class RollupMatch:
     def _measure_column(self, column: exp.Expr) -> Expression:
         """Return the typed expression for a column or a period in the argument of an aggregate."""
         if not isinstance(column, exp.Column):
-            return _as_column(id(column))
+            is_cast = isinstance(column, exp.Cast) and not column.find(exp.Column)
+            return _as_column(
+                id(column), self._bound.type_of(column).name if is_cast else "BOOLEAN"
+            )
         found, known = self._scope.resolve(column), self._scope.column(column)
         name, *path = found[1].split("\0") if found else [""]
         if found and path and found[0] == self._whole_fact.name:

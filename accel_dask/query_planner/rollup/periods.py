@@ -19,14 +19,12 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import (
     GRAIN_SECONDS,
-    UNIFORM_GRAINS,
     bucket_bounds,
-    serves,
 )
 from accel_dask.model.names import folded
 from accel_dask.query_planner.prune.bounds import bounds_of, value_range
-from accel_dask.query_planner.rollup.grains import BucketProof, TimeRange
-from accel_dask.sql.bind.known_values import KnownValues
+from accel_dask.query_planner.rollup.boundaries import Boundaries, bucket_start
+from accel_dask.query_planner.rollup.grains import ERA, BucketProof, TimeRange
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import kind_of
@@ -36,25 +34,20 @@ from accel_dask.sql.constants import (
     TIME_TYPES,
     TIMES,
     Evaluator,
-    constant_of,
     conversion_of,
     evaluator,
     is_constant,
     is_plain_type,
-    is_whole_string,
     ranges_for,
-    truncated,
 )
 from accel_dask.sql.nodes import conjuncts_of, has_only, names_in
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
-from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
-from accel_dask.sql.types import DATE, Type
+from accel_dask.sql.types import Type
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The assumed time span of a shard that has no statistics."""
-_ERA: Final = 1461 * DAY_MICROSECONDS
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
     exp.GTE: (True, False),
@@ -112,7 +105,7 @@ class TimeUses:
         self._text = text
         self._names = names
         self._scope = scope
-        self._known = KnownValues(names)
+        self._boundaries = Boundaries(names)
         self._aliases = names.bindings.item_names
         self._proofs: dict[tuple[str, str], BucketProof] = {}
         self._column_limits: dict[str, tuple[Limit, ...]] = {}
@@ -154,11 +147,7 @@ class TimeUses:
         return self._is_split_between(column, grain) or self._proofs[key].covers(column)
 
     def _is_split_between(self, column: exp.Column, grain: str) -> bool:
-        """Return whether `column` is in `ts >= x` or `ts < x`, and `x` starts a bucket of `grain`.
-
-        `x` can come from a series. A day can also come from the clock, a subquery or a joined
-        table, and need not be known.
-        """
+        """Return whether `column` is in `ts >= x` or `ts < x`, and `x` starts a bucket."""
         parent = column.parent
         if isinstance(parent, exp.GTE | exp.LT) and parent.this is column:
             limit = parent.expression
@@ -171,10 +160,7 @@ class TimeUses:
         parts = limit.walk(prune=lambda node: isinstance(node, exp.Query))
         if any(key and key[0] == table for key in map(self._scope.resolve, parts)):
             return False
-        if grain in UNIFORM_GRAINS and _is_midnight(limit, self._names):
-            return True
-        times = [int(time.value) for time in self._known.times(limit)]
-        return bool(times) and all(_bucket_start(at, grain) == at for at in times)
+        return self._boundaries.is_boundary(limit, grain)
 
     def _index(self, name: str) -> int:
         return [folded(column.name) for column in self._scan.route.columns].index(folded(name))
@@ -337,22 +323,6 @@ def _keeps_time(node: exp.Expr) -> bool:
     return zone.upper() == "UTC" or isinstance(node, exp.Paren)
 
 
-def _is_midnight(node: exp.Expr, names: Names) -> bool:
-    """Return whether every finite value of `node` is the start of a day in UTC."""
-    while names.type_of(node) != DATE:
-        is_shifted = isinstance(node, exp.Add | exp.Sub) and _is_days(node.expression)
-        is_cast = isinstance(node, exp.Cast) and is_plain_type(node.to, TIME_TYPES)
-        if is_shifted or is_cast or isinstance(node, exp.Paren | exp.Subquery | exp.Alias):
-            node = node.this
-        elif isinstance(node, exp.Select) and len(node.expressions) == 1:
-            node = node.expressions[0]
-        else:
-            is_truncated = isinstance(node, exp.DateTrunc | exp.TimestampTrunc)
-            unit = unit_of(node) if is_truncated and has_only(node, "this", "unit") else ""
-            return unit in GRAIN_SECONDS and serves("day", unit)
-    return True
-
-
 def _operand(node: exp.Expr, text: SplicedText) -> _Operand:
     span = text.span(node)
     assert span is not None
@@ -366,27 +336,13 @@ def era(scan: Scan, column: int) -> TimeRange | None:
     that has not been pruned yet counts as reading all shards.
     """
     times = value_range(scan.route, column, scan.shards or range(len(scan.route.shards)))
-    return times and (times[0] // _ERA * _ERA, (times[1] // _ERA + 1) * _ERA)
-
-
-def _is_days(node: exp.Expr) -> bool:
-    """Return whether `node` is an interval of whole days or months."""
-    if (known := constant_of(node)) is not None:
-        return known.kind == "interval" and int(known.value) % DAY_MICROSECONDS == 0
-    # DuckDB drops the fraction of a number before the unit, so any value will do.
-    has_unit = isinstance(node, exp.Interval) and not is_whole_string(node)
-    return has_unit and unit_of(node).removesuffix("s") in {"day", "week"}
+    return times and (times[0] // ERA * ERA, (times[1] // ERA + 1) * ERA)
 
 
 def _bucket(at: int, grain: str) -> tuple[int, int]:
     """Return the start and the end of the bucket that contains the instant `at`."""
-    start = _bucket_start(at, grain)
-    return start, _bucket_start(start + GRAIN_SECONDS[grain] * SECOND, grain)
-
-
-def _bucket_start(at: int, grain: str) -> int:
-    is_uniform = grain in UNIFORM_GRAINS
-    return at - at % (GRAIN_SECONDS[grain] * SECOND) if is_uniform else truncated(at, grain)
+    start = bucket_start(at, grain)
+    return start, bucket_start(start + GRAIN_SECONDS[grain] * SECOND, grain)
 
 
 def _literal(at: int) -> str:

@@ -194,11 +194,7 @@ class Star:
         before, tenant = self._names.parsed, routes[fact].dataset_id.tenant
         try:
             parsed = rewritten(before, self._edits(removed), tenant, quota)
-            names = bound(
-                replace(parsed, fixed=before.fixed),
-                routes,
-                has_definitions=self._names.has_definitions,
-            )
+            names = bound(parsed, routes, has_definitions=self._names.has_definitions)
         except (Unsafe, QueryError):
             return None
         columns = {

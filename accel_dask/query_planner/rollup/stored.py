@@ -15,6 +15,7 @@ from accel_dask.model.rollup_workload import AUTOMATIC_PREFIX
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.rollups import rollup_shard_id
+from accel_dask.sql.constants import instant
 from accel_dask.sql.types import BOOLEAN
 
 _MAX_VALUE_BYTES: Final = 16
@@ -60,8 +61,8 @@ class Rollups(NamedTuple):
     """The indexes of the dataset's columns that some rollup truncates to a time grain."""
     inputs: frozenset[str]
     """The names of the columns from which some rollup computes a dimension."""
-    has_periods: bool
-    """Whether some measure or dimension compares a time with a constant."""
+    times: frozenset[int]
+    """The constant times in measures and dimensions, in microseconds since 1970."""
 
 
 def rollups_of(route: DatasetRoute) -> Rollups:
@@ -72,8 +73,9 @@ def rollups_of(route: DatasetRoute) -> Rollups:
     nodes = [node for one in files for _, node in one.table.computed]
     inputs = frozenset(column.value for node in nodes for column in node.columns)
     nodes += filter(None, (found.argument for one in files for found, _ in one.table.measures))
-    has_periods = any(is_period(part) for node in nodes for part in node.walk())
-    return Rollups(files, tuple(one.key for one in files), columns, inputs, has_periods)
+    strings = (one.value[1:-1] for node in nodes for one in node.walk() if one.operator == "STRING")
+    times = frozenset(filter(None, (instant(text, has_zone=True) for text in strings)))
+    return Rollups(files, tuple(one.key for one in files), columns, inputs, times)
 
 
 def is_period(node: Expression) -> bool:
@@ -95,9 +97,9 @@ def is_epoch(node: Expression) -> bool:
     return node.operator in {"epoch", "epoch_us"} and node.operands[0].type.is_time
 
 
-def stores_periods(routes: Sequence[DatasetRoute]) -> bool:
-    """Return whether matching a rollup can need the value of a time inside an aggregate."""
-    return any(route.rollups and route.derive(rollups_of).has_periods for route in routes)
+def stored_times(routes: Sequence[DatasetRoute]) -> frozenset[int]:
+    """Return the times that can match a constant in a rollup of one of `routes`."""
+    return frozenset[int]().union(*[one.derive(rollups_of).times for one in routes if one.rollups])
 
 
 def may_compute(route: DatasetRoute, columns: Sequence[str]) -> bool:

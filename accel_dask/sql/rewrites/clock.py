@@ -41,10 +41,15 @@ from accel_dask.sql.constants import (
     operands_of,
 )
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
-from accel_dask.sql.frontends.duckdb.parameters import is_value, parameterized, unshared
+from accel_dask.sql.frontends.duckdb.parameters import (
+    can_be_any_time,
+    is_value,
+    parameterized,
+    unshared,
+)
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
-from accel_dask.sql.nodes import has_only, unparenthesized
+from accel_dask.sql.nodes import bare, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import COMPARISONS, Term, time_function
@@ -185,7 +190,7 @@ def clock_template(
     called_names = set(map(called, filter(reads_clock, parsed.nodes)))
     if called_names - CLOCK_KINDS.keys() or (called_names and _has_clock_name(parsed)):
         return ClockTemplate()
-    if not may_have_constants(parsed) or any(map(_may_be_constant_time, _keys_of_sets(parsed))):
+    if not may_have_constants(parsed) or _may_confuse([*_keys_of_sets(parsed)]):
         return ClockTemplate()
     has_functions = bool(routes) and any(map(_may_be_function, parsed.find_all(*COMPARISONS)))
     compiler = _Compiler(parsed, values, has_definitions)
@@ -213,10 +218,17 @@ def _keys_of_sets(parsed: ParsedQuery) -> Iterator[exp.Expr]:
             yield from (items[n - 1] for n in ordered_by(key, names) if 0 < n <= len(items))
 
 
-def _may_be_constant_time(key: exp.Expr) -> bool:
-    """Return whether a replacement could hide or match `key`, which is NULL in some rows."""
-    has_time = key.find(exp.Cast) is not None or any(map(reads_clock, key.walk()))
-    return has_time and not key.find(exp.Column)
+def _may_confuse(keys: Sequence[exp.Expr]) -> bool:
+    """Return whether a replacement could hide or merge `keys`, which are NULL in different rows."""
+    own = (bare(key) for key in keys if not isinstance(key, (*_SETS, exp.Tuple, exp.Paren)))
+    constants = {key: found for key in own if (found := [*filter(_may_be_time, key.walk())])}
+    has_calls = any(type(one) is not exp.Cast for found in constants.values() for one in found)
+    return (has_calls and len(constants) > 1) or not all(key.find(exp.Column) for key in constants)
+
+
+def _may_be_time(node: exp.Expr) -> bool:
+    is_time = isinstance(node, exp.Cast) or reads_clock(node) or conversion_of(node)
+    return bool(is_time) and not node.find(exp.Column)
 
 
 class _Compiler:
@@ -237,17 +249,19 @@ class _Compiler:
         evaluators: dict[int, Evaluator | None] = {}
         is_short = self._length + _CONSTANT_LENGTH * len(clock_calls) <= MAX_LENGTH
         is_reusable = bool(parsed.tables)  # Otherwise there is nothing to prune or cache.
+        # The copies of a grouping key must all be replaced, or else none.
+        converts_all = all(can_be_any_time(one) or one.find(exp.Column) for one in self.calls)
         for index, call in enumerate(self.calls):
             if id(call) in replaced or not (zones or reads_clock(call)):
                 continue
             node, evaluate = _largest_time(call, self._now, zones, evaluators)
-            if not reads_clock(call) and not (evaluate and is_value(node)):
+            if not reads_clock(call) and not (evaluate and (converts_all or is_value(node))):
                 continue
             if evaluate is None or not _is_replaceable(node):
                 return ClockTemplate()
             slots[_span(node)] = _Slot(index, call.depth - node.depth, partial(_time, evaluate))
             is_steady = evaluate(self._now) == evaluate(self._later)
-            is_reusable &= is_steady or (is_short and is_value(node))
+            is_reusable &= is_steady or (is_short and can_be_any_time(node))
         edits = [
             Edit(start=start, end=end, replacement=marker(number))
             for number, (start, end) in enumerate(slots, len(self._now) - 1)
@@ -385,7 +399,11 @@ def _written(column: str, terms: Sequence[Term]) -> str:
 
 def time_literal(time: Constant) -> str:
     """Return the SQL of a date or timestamp, with its type."""
+    return Sql("CAST({} AS {})", string(time_text(time)), time.kind.upper())
+
+
+def time_text(time: Constant) -> str:
+    """Return a date or timestamp in ISO 8601 format."""
     at = datetime_of(int(time.value))
     text = at.date().isoformat() if time.kind == DATE else at.isoformat(" ")
-    zone = "+00" if time.kind == TIMESTAMPTZ else ""
-    return Sql("CAST({} AS {})", string(text + zone), time.kind.upper())
+    return text + "+00" if time.kind == TIMESTAMPTZ else text

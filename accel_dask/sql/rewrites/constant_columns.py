@@ -15,6 +15,7 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.sql.bind.known_values import assumed, kind_of_constant
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.constants import TIMES, constant_of, is_constant, operands_of
@@ -32,8 +33,8 @@ _MAX_ADDED_CHARACTERS: Final = 8192
 def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
     """Yield the edits that replace columns and scalar subqueries in conditions with their values.
 
-    Given `examples` of the parameters, the `parameterized_constants` are propagated too. The result
-    may then run only with parameters for which all of those can be evaluated.
+    Given `examples` of the parameters that are not literals, those are propagated too. The result
+    may then run only if all `parameterized_constants` can be evaluated.
     """
     parsed = names.parsed
     if not names.bindings.is_complete or not any(map(_is_constant, parsed.find_all(exp.Select))):
@@ -48,9 +49,11 @@ def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
             continue
         value = _of_column(node, names) if isinstance(node, exp.Column) else _selected(node, names)
         # A constant that can be evaluated cannot fail, so it reveals nothing about hidden rows.
-        if value is None or (found := constant_of(value, examples)) is None:
+        if value is None:
             continue
-        is_typed = found.kind in TIMES or (found.kind == "integer" and _has_parameter(value))
+        found = constant_of(value, examples)
+        kind = found.kind if found else assumed(parsed, value, kind_of_constant)
+        is_typed = kind in TIMES or (kind == "integer" and _has_parameter(value))
         old = span_of(node.this if node.arg_key == "query" else node)  # IN keeps its parentheses.
         if is_typed and old and (new := span_of(value)):
             sql = Sql("({})", SplicedText(parsed, ()).cut(*new))

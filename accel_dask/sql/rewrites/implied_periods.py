@@ -6,22 +6,26 @@ That condition gains `AND day >= a AND day <= b`, which prunes shards and row gr
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import filterfalse
 from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.model.names import quoted_text
+from accel_dask.sql.assumptions import Assumptions
 from accel_dask.sql.bind.binder import join_type_of
-from accel_dask.sql.bind.known_values import KnownValues
+from accel_dask.sql.bind.known_values import Bounds, RangeCompiler
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.compose import Sql, concatenated
+from accel_dask.sql.compose import Sql, String, concatenated
+from accel_dask.sql.constants import TIMES
 from accel_dask.sql.nodes import clauses_of, conditions_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.rewrites.clock import time_literal
+from accel_dask.sql.rewrites.clock import time_literal, time_text
 from accel_dask.sql.rewrites.constant_columns import must_keep_text
 from accel_dask.sql.rewrites.min_max import TIME_COLUMNS, monotonic_operand
-from accel_dask.sql.tree import Edit, span_of
+from accel_dask.sql.templates import marker
+from accel_dask.sql.tree import Edit, Values, span_of
 
 _BOUNDS: Final[dict[type[exp.Expr], tuple[str, ...]]] = {
     exp.EQ: (">=", "<="), exp.GT: (">",), exp.GTE: (">=",), exp.LT: ("<",), exp.LTE: ("<=",),
@@ -35,18 +39,30 @@ def period_edits(names: Names) -> Iterator[Edit]:
     selects = parsed.find_all(exp.Select)
     if not (parsed.series or parsed.find_all(exp.Values)) and all(map(_has_from, selects)):
         return
-    known, text = KnownValues(names), SplicedText(parsed, ())
+    ranges, text = RangeCompiler(names), SplicedText(parsed, ())
     for select in filterfalse(must_keep_text, selects):
         for clause in clauses_of(select, "joins", "where"):
             for conjunct in conditions_of(clause):
                 added = []
                 for time, operator, other in _comparisons(conjunct):
                     is_join = other.find(exp.Column) and _can_filter(clause, time, names)
-                    if is_join and (span := span_of(time)) and (times := known.times(other)):
-                        bound = time_literal(min(times) if ">" in operator else max(times))
+                    span, bounds = span_of(time), is_join and ranges.bounds(other)
+                    if span and bounds and (bound := _bound(bounds, operator, parsed.assumptions)):
                         added.append(Sql(" AND {} {} {}", text.cut(*span), operator, bound))
                 if added and (span := span_of(conjunct)):
                     yield Edit(start=span[1], end=span[1], replacement=concatenated(*added))
+
+
+def _bound(bounds: Callable[[Values], Bounds], operator: str, assumptions: Assumptions) -> str:
+    """Return the SQL of the time among `bounds` that `operator` needs, or '' if there is none."""
+    end = 0 if ">" in operator else -1
+    if fixed := bounds(()):
+        return time_literal(fixed[end]) if fixed[end].kind in TIMES else ""
+    kind = assumptions.assume(lambda values: next((one.kind for one in bounds(values)), ""))
+    if kind not in TIMES:
+        return ""
+    number = assumptions.derive(lambda values: quoted_text(time_text(bounds(values)[end])))
+    return Sql("CAST({} AS {})", String(marker(number)), kind.upper())
 
 
 def _has_from(select: exp.Expr) -> bool:

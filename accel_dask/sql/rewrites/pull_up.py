@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 from sqlglot import exp
@@ -84,7 +83,7 @@ def edited(
     names: Names, edits: Sequence[Edit], tenant: TenantId, quota: Quota, routing: RoutingTable
 ) -> Names:
     """Apply `edits` and bind the result, or raise `QueryError` if the gate rejects it."""
-    parsed = replace(rewritten(names.parsed, edits, tenant, quota), fixed=names.parsed.fixed)
+    parsed = rewritten(names.parsed, edits, tenant, quota)
     return bound(parsed, resolve(parsed, tenant, routing), has_definitions=names.has_definitions)
 
 

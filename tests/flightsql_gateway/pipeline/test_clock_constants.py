@@ -96,8 +96,9 @@ def test_clock_that_the_executor_reads_is_not_cached(
 ) -> None:
     world, _ = gateway
     world.app.pipeline.translation.now = lambda: dt.datetime.fromisoformat("2031-05-04")
+    sql = "SELECT max(now()) AS x FROM days GROUP BY ROLLUP (now()) LIMIT 1"
     with connect(world) as connection:
-        assert len({value(connection, "SELECT max(now()) AS x FROM days") for _ in range(4)}) == 4
+        assert len({value(connection, sql) for _ in range(4)}) == 4
 
 
 @pytest.mark.parametrize("connect", [flight, postgres])

@@ -156,9 +156,10 @@ def test_random_expressions_keep_value_and_type(site: Site) -> None:
         "SELECT today() + 1 AS x, today() AS y FROM events GROUP BY GROUPING SETS ((k, y), ())",
         "SELECT current_date AS x FROM events GROUP BY ROLLUP (DATE '2026-07-15')",
         # Every run would have to be parsed.
-        "SELECT now() - ts AS x, count(*) FROM events WHERE ts < now() GROUP BY 1",
-        "SELECT max(now() - ts) AS x FROM events WHERE ts < now()",
-        "FROM (SELECT now() - ts AS x FROM events WHERE ts < now())",
+        "SELECT now() - ts AS x, count(*) FROM events WHERE ts < now() GROUP BY ROLLUP (1)",
+        "SELECT rank() OVER w AS x FROM events WINDOW w AS (ORDER BY now() - ts)",
+        # The two keys would become one.
+        "SELECT d < today() AS x, d < current_date + 0 AS y FROM events GROUP BY CUBE (1, 2)",
     ],
 )
 def test_left_unchanged(site: Site, sql: str) -> None:

@@ -1,6 +1,6 @@
-"""Turns the literals of a statement's conditions into parameters.
+"""Turns the literals of a statement's conditions, and its times, into parameters.
 
-The value of a literal in a condition affects neither parsing nor validation, so one
+The value of such a literal affects neither parsing nor validation, so one
 compiled statement serves all values. The other literals are *fixed*: two statements share a
 compilation only if their fixed literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is
 a parameter and 10 is fixed.
@@ -9,8 +9,9 @@ a parameter and 10 is fixed.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence, Set
 from dataclasses import replace
+from functools import partial
 from typing import Final, TypeVar
 
 from sqlglot import exp
@@ -19,12 +20,14 @@ from accel_dask.errors import QueryError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.calls import calls_and_columns, is_in_aggregate
+from accel_dask.sql.assumptions import Assumptions
+from accel_dask.sql.calls import is_in_aggregate
 from accel_dask.sql.compose import Composed
 from accel_dask.sql.constants import (
     CLOCK_KINDS,
     DATE_TYPES,
     TIME_TYPES,
+    instant,
     is_constant,
     is_whole_string,
     operands_of,
@@ -34,6 +37,7 @@ from accel_dask.sql.frontends.duckdb.checks import nodes_of
 from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
@@ -46,6 +50,7 @@ from accel_dask.sql.tree import (
     ParameterMark,
     ParsedQuery,
     TableReference,
+    Values,
     called,
     parameter_of,
     span_of,
@@ -53,10 +58,8 @@ from accel_dask.sql.tree import (
 
 _Located = TypeVar("_Located", Edit, ParameterMark, TableReference)
 
-_COMPARISONS: Final = (
-    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Like, exp.ILike,
-    exp.NullSafeEQ, exp.NullSafeNEQ,
-)  # fmt: skip
+_ORDERINGS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
+_COMPARISONS: Final = (*_ORDERINGS, exp.In, exp.Like, exp.ILike, exp.NullSafeEQ, exp.NullSafeNEQ)
 _AROUND_SELECTS: Final = (
     exp.Subquery,
     exp.From,
@@ -77,6 +80,12 @@ In other clauses, a literal may determine a column name, or its value may need t
 """
 _ON_RESULT: Final = ("group", "having", "qualify", "order", "distinct", "windows")
 """The clauses in which an expression might have to equal a result column."""
+_NEED_VALUES: Final = (
+    exp.Columns, exp.Fetch, exp.Lambda, exp.Limit, exp.Offset, exp.Pivot, exp.Star, exp.TableSample,
+    exp.WindowSpec,
+)  # fmt: skip
+"""In these nodes, a constant is validated, or can determine the names of the result columns."""
+_SETS: Final = (exp.Rollup, exp.Cube, exp.GroupingSets)
 _TIMES: Final = DATE_TYPES | TIME_TYPES
 _AFTER_GROUPING: Final = (exp.Having, exp.Qualify)
 
@@ -103,14 +112,53 @@ def parse_fingerprint(
     if own is not fingerprint and DUCKDB.values(own) != DUCKDB.values(fingerprint):
         return replace(parsed, fixed=tuple(range(len(fingerprint.literals))))
     nodes = {span[0]: n for n in parsed.find_all(exp.Literal) if (span := span_of(n))}
-    literals, fixed = [], []
+    literals, fixed, times = [], [], []
     for number, offset in enumerate(own.offsets):
         node = nodes.get(offset)
-        if node and is_value(node) and (found := _located(own, number, node)):
+        can_change = node is not None and is_value(node)
+        if node and (not can_change or is_in_aggregate(node)) and _may_be_time(node):
+            times.append(number)
+            is_ordinary = not _is_read_as_time(node) or _instant(node.name) is not None
+            can_change = is_ordinary and can_be_any_time(node)
+        if node and can_change and (found := _located(own, number, node)):
             literals.append(found)
         else:
             fixed.append(number)
-    return replace(parsed, literals=tuple(literals), fixed=tuple(fixed))
+    return replace(parsed, literals=tuple(literals), fixed=tuple(fixed), times=tuple(times))
+
+
+def with_shared_times(parsed: ParsedQuery, values: Values, needed: Set[int]) -> ParsedQuery:
+    """Give equal `times` one parameter, so that the copies of a grouping key remain equal.
+
+    `values` has the statement's literals. Those that denote one of the `needed` instants stay in
+    the tree. Both decisions are recorded in the result's `assumptions`.
+    """
+    assumptions = Assumptions(values)
+    free = {one.number: one.node for one in parsed.literals if one.number in parsed.times}
+    if not free:
+        return replace(parsed, assumptions=assumptions)
+    fixed = [number for number in parsed.times if number not in free]
+    strings = [number for number, node in free.items() if _is_read_as_time(node)]
+    sharing = assumptions.assume(partial(_sharing, [*free], fixed, strings, needed))
+    shared = dict(zip(free, sharing, strict=True))
+    numbers = ((one, shared.get(one.number, one.number)) for one in parsed.literals)
+    literals = (replace(one, number=number) for one, number in numbers if isinstance(number, int))
+    return replace(parsed, literals=tuple(literals), assumptions=assumptions)
+
+
+def _sharing(
+    free: Sequence[int],
+    fixed: Sequence[int],
+    strings: Sequence[int],
+    needed: Set[int],
+    values: Values,
+) -> tuple[int | str, ...]:
+    """Return for each `free` literal the index of the first equal one, or its SQL if it stays."""
+    kept = [n for n in strings if (at := _instant(values[n][1:-1])) is None or at in needed]
+    if kept:  # The others can shift such a time.
+        kept += {*free}.difference(strings)
+    first: dict[str, int | str] = {values[number]: values[number] for number in (*fixed, *kept)}
+    return tuple([first.setdefault(values[number], number) for number in free])
 
 
 def parameterized(parsed: ParsedQuery) -> ParsedQuery:
@@ -194,7 +242,7 @@ def rewritten(
     for node in result.find_all(exp.Literal):
         if parameter_of(node) is not None and node.this in numbers:
             node.set("is_string", False)
-    return result
+    return replace(result, fixed=parsed.fixed, times=parsed.times, assumptions=parsed.assumptions)
 
 
 def _located(fingerprint: Fingerprint, number: int, first: exp.Literal) -> LiteralParameter | None:
@@ -226,11 +274,8 @@ def is_value(node: exp.Expr) -> bool:
     It can if it is an operand of a condition, as in `x > 5`, or part of a constant operand, as in
     `d > DATE '2024-01-01' + INTERVAL '3 days'`. The operand can also be a list of such constants,
     or the sort key of one. The arguments of a function of a column cannot change, because a rollup
-    can store that function, and their values could affect validation. A time in a named result
-    column can change too; see `_is_result_time`.
+    can store that function, and their values could affect validation. See also `can_be_any_time`.
     """
-    if _is_result_time(node):
-        return True
     operand = _largest_constant(node)
     if operand.index == 0 and operand.parent and called(operand.parent) == SORT_KEY:
         operand = operand.parent
@@ -270,23 +315,42 @@ def _is_time(constant: exp.Expr) -> bool:
     )
 
 
-def _is_result_time(node: exp.Expr) -> bool:
-    """Return whether `node` is the clock or a typed time in a result column, as in `now() AS at`.
+def can_be_any_time(node: exp.Expr) -> bool:
+    """Return whether a time in place of `node` can change without a new compilation.
 
-    The column must have an alias, and must not be able to match a grouping key or a stored measure.
+    Unlike with `is_value`, the expression around `node` might have to equal another one.
     """
-    if isinstance(node, exp.Literal):
-        is_time = isinstance(node.parent, exp.Cast) and node.parent.to.this in _TIMES
-    else:
-        is_time = any(called(one) in CLOCK_KINDS for one in node.walk())
-    select = _naming_select(node) if is_time and not is_in_aggregate(node) else None
-    if select is None or select.parent is not None:
-        return False
-    item = node.find_ancestor(exp.Alias)
-    assert item is not None
-    has_keys = select.args.get("group") or select.args.get("distinct")
-    reads_rows = item.find(exp.Query) or exp.Column in map(type, calls_and_columns(item))
-    return not (has_keys and reads_rows)
+    part = node
+    while (parent := part.parent) is not None:
+        if isinstance(parent, _NEED_VALUES) or part.arg_key == "windows":
+            return False
+        # The keys of grouping sets are identified by their notation.
+        group = None if part.arg_key in _CLAUSES else parent.args.get("group")
+        if group and group.find(*_SETS) and part.find(exp.Column) and not is_in_aggregate(node):
+            return False
+        part = parent
+    return not is_part_of_name(node)
+
+
+def _may_be_time(node: exp.Literal) -> bool:
+    """Return whether `node` is read as a time, or is part of a bound of a period or series."""
+    if _is_read_as_time(node):
+        return True
+    operand = _largest_constant(node)
+    is_bound = is_series(operand.parent) or isinstance(operand.parent, _COMPARISONS)
+    return is_bound and _is_time(operand)
+
+
+def _is_read_as_time(node: exp.Expr) -> bool:
+    """Return whether `node` is a string that a cast or a comparison might convert to a time."""
+    if isinstance(parent := node.parent, exp.Cast):
+        return node.is_string and parent.to.this in _TIMES
+    return node.is_string and isinstance(parent, _ORDERINGS)
+
+
+def _instant(text: str) -> int | None:
+    """Return None for a string that is no time, and for `infinity` and the Unix epoch."""
+    return instant(text, has_zone=True) or None
 
 
 def aggregating_select(comparison: exp.Expr) -> exp.Select | None:
