@@ -135,7 +135,7 @@ class PlainPages:
 def page(options: argparse.Namespace) -> Iterator[Measurement]:
     """Send one page after another. The cluster and DuckDB take turns with the same pages."""
     database = converted(options.data, options.rows, options.schema)
-    pages = new_pages(SCHEMAS[options.schema], options.seed)
+    pages = new_pages(SCHEMAS[options.schema], options.seed, compares=options.compare)
     cpu, plain_cpu, latencies, plain_latencies, sent = Counter[str](), 0.0, [], [], []
     with (
         database.open() as plain,
@@ -490,6 +490,7 @@ def parse_options() -> argparse.Namespace:
     add("--seconds", type=float, help="length of each measurement, round or window")
     throughput.add_options(parser)
     add("--schema", choices=SCHEMAS, default="sales", help="page: names, types and spellings")
+    add("--compare", action="store_true", help="page: five tiles compare periods or fill gaps")
     add("--viewers", type=int, default=60, help="viewers: size of a batch, a multiple of 12")
     add("--no-cache", action="store_true", help="viewers: turn off all result caches")
     add("--arrival-seconds", type=float, default=15, help="viewers: length of the random arrivals")

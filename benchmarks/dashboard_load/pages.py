@@ -19,6 +19,27 @@ PAGE: Final = (
     "top countries", "top stores", "top regions", "top channels", "distinct customers",
 )  # fmt: skip
 PAGE_TILES: Final = {**TILES, "top channels": TILES["top countries"].replace("country", "channel")}
+_BOTH_PERIODS: Final = (
+    "FROM sales WHERE sold_on >= DATE '{before}' AND sold_on < DATE '{end}'{filters}"
+)
+_IS_CURRENT: Final = "sold_on >= DATE '{start}'"
+COMPARISONS: Final = {
+    **{
+        name: f"SELECT {total} FILTER (WHERE {_IS_CURRENT}) AS total, "
+        f"{total} FILTER (WHERE NOT {_IS_CURRENT}) AS previous {_BOTH_PERIODS}"
+        for name, total in (
+            ("revenue", "sum(price * (1 - discount))"), ("orders", "count(*)"),
+            ("returned items", "sum(quantity)"),
+        )
+    },
+    "top channels": f"SELECT channel, CASE WHEN {_IS_CURRENT} THEN 'now' ELSE 'before' END AS p, "
+    f"count(*) AS total {_BOTH_PERIODS} GROUP BY 1, 2 ORDER BY 1, 2",
+    "revenue by day": "SELECT d::date AS d, sum(price * (1 - discount)) AS total "
+    "FROM generate_series(DATE '{start}', DATE '{end}' - 1, INTERVAL '1 day') AS days(d) "
+    "LEFT OUTER JOIN sales ON sold_on = d::date "
+    "AND sold_on >= DATE '{start}' AND sold_on < DATE '{end}'{filters} GROUP BY 1 ORDER BY 1",
+}  # fmt: skip
+"""Tiles that compare a period with the previous one or fill gaps, by the tile that they replace."""
 
 
 def new_periods(rng: random.Random) -> Iterator[tuple[date, date]]:
@@ -45,11 +66,14 @@ def tile(name: str, conditions: Iterable[str]) -> str:
     )
 
 
-def new_pages(schema: Schema, seed: object) -> Iterator[Page]:
+def new_pages(schema: Schema, seed: object, *, compares: bool = False) -> Iterator[Page]:
     """Yield pages that each have a new period. Every second page has one or two filters."""
     rng = random.Random(str(seed))
     for number, (start, end) in enumerate(new_periods(rng)):
         conditions = [f"sold_on >= DATE '{start}' AND sold_on < DATE '{end}'"]
         conditions += random_filters(rng, number % 2 * rng.randint(1, 2))
-        tiles = (Statement(schema.spell(tile(name, conditions)), name) for name in PAGE)
-        yield Page(0, "", tuple(tiles))
+        tiles = {name: tile(name, conditions) for name in PAGE}
+        before, filters = start - (end - start), " AND ".join(["", *conditions[1:]])
+        for name, sql in COMPARISONS.items() if compares else ():
+            tiles[name] = sql.format(before=before, start=start, end=end, filters=filters)
+        yield Page(0, "", tuple(Statement(schema.spell(sql), name) for name, sql in tiles.items()))

@@ -67,7 +67,7 @@ SCHEMAS: Final = {
             r"price \* \(1 - discount\)": "(1 - discount) * price",
             r"CAST\((date_trunc\([^()]*\)) AS DATE\)": r"\1::date",
             r"(\w+) IN \(('\w+')\)": r"(\1 = \2)",
-            r" JOIN ": " INNER JOIN ",
+            r"(?<!OUTER) JOIN ": " INNER JOIN ",
             r" (FROM|WHERE|GROUP BY|ORDER BY) ": r"\n\1\n  ",
         },
     ),
