@@ -217,12 +217,13 @@ def _apply_star_modifiers(star: exp.Expr, columns: Output) -> Output:
     )
     left_out = {folded(one.name) for one in without}
     is_known = has_only(star, "except_", "rename", "replace") and left_out <= {*columns.names}
-    if not (is_known and columns.are_all) or any(
-        isinstance(one, exp.Column) and one.table for one in without
-    ):
-        return UNKNOWN_OUTPUT
     given = {folded(one.this.name): one.alias for one in renamed}
     new = {folded(one.alias): one.alias for one in replaced}
+    is_qualified = any(one.text("table") for one in (*without, *(one.this for one in renamed)))
+    # DuckDB keeps only one of several replaced columns, and can rename a column without an alias.
+    are_unique = all(columns.names.count(name) == 1 for name in (*given, *new))
+    if not (is_known and columns.are_all and are_unique) or is_qualified:
+        return UNKNOWN_OUTPUT
     return output_of(
         (
             OutputColumn.named(given.get(column.name, new[column.name]))
