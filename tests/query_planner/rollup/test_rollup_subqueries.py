@@ -316,3 +316,12 @@ def test_period_from_a_subquery_or_join_reads_a_rollup_if_it_has_whole_days(
     assert expected.rows
     assert gateway.world.run(plan) == expected
     assert any(one.startswith("hourly of") for one in plan.rollups) == reads_rollup
+
+
+def test_suggestion_takes_the_newest_time_from_statistics(gateway: PlanningGateway) -> None:
+    sql = (
+        "SELECT service, count(*) AS n FROM requests WHERE started > {} - INTERVAL 1 DAY GROUP BY 1"
+    )
+    times = "(SELECT max(started) FROM requests)", "TIMESTAMP '2024-04-20 10:30:00'"
+    found, expected = (requirements_of(sql.format(one), gateway.world.context) for one in times)
+    assert found == expected != ()
