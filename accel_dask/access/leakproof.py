@@ -21,6 +21,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.sql.bind.inference import declared_type
+from accel_dask.sql.bind.known_values import series_in
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import OutputColumn, Place
 from accel_dask.sql.calls import is_aggregate
@@ -38,6 +39,7 @@ from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.nodes import flat, has_only
 from accel_dask.sql.rewrites.clock import is_clock_call
+from accel_dask.sql.rewrites.inlining import body_of
 from accel_dask.sql.time_zones import zone_names
 from accel_dask.sql.tree import LEAVES, Values, called
 from accel_dask.sql.types import (
@@ -195,6 +197,7 @@ class Conditions:
         self._is_safe = is_safe
         self._parameters = parameters
         self._trusts_constants = trusts_constants
+        self._times: dict[int, Constant | None] = {}
         self._on_groups: dict[int, bool] = {}
 
     def are_all_leakproof(
@@ -517,7 +520,9 @@ class Conditions:
                 return given._replace(kind="time") if given and is_time else None
             case _ if is_clock_call(node, self._names):
                 return Constant("time")
-            case exp.Subquery() if has_only(node, "this") and has_only(node.this, "expressions"):
+            case _ if isinstance(node, exp.Column) or series_in(node):
+                return self._generated_time(node)
+            case exp.Subquery() if has_only(node, "this") and _has_one_row(node.this):
                 argument, days = node.this.expressions[0].unalias(), 0.0
             case exp.Add() | exp.Sub():
                 shift = self._evaluated(node.expression)
@@ -534,6 +539,15 @@ class Conditions:
             return time if time is not None and time.kind == "time" else None
         return time._replace(days=time.days + days)
 
+    def _generated_time(self, node: exp.Expr) -> Constant | None:
+        """Classify the values of a series, or of a column that has only constant times."""
+        if id(node) not in self._times:  # A chain of CTEs would otherwise take exponential time.
+            call, column = series_in(node), self._column(node) or OutputColumn()
+            nodes = call.expressions[:2] if call else column.expressions or column.generators
+            times = [one for one in map(self._constant, nodes) if one and one.kind == "time"]
+            self._times[id(node)] = max(times) if times and len(times) == len(nodes) else None
+        return self._times[id(node)]
+
     def _evaluated(self, node: exp.Expr) -> Constant | None:
         """Classify a constant expression by its value, and record that as an assumption."""
         if id(node) not in self.assumptions and is_constant(node):
@@ -545,6 +559,17 @@ class Conditions:
             self.assumptions[id(node)] = Assumption(evaluate, _value_class(evaluate, values))
         assumption = self.assumptions.get(id(node))
         return assumption and assumption.constant
+
+
+def _has_one_row(select: exp.Expr) -> bool:
+    """Return whether `select` reads no table, or only a CTE or subquery of constants."""
+    if not has_only(select, "expressions", "from_") or select.find(exp.Explode):
+        return False
+    if (clause := select.args.get("from_")) is None:
+        return True
+    body = body_of(clause.this)
+    items = body.expressions if body and has_only(body, "expressions") else ()
+    return bool(items) and all(is_constant(item.unalias(), with_clock=True) for item in items)
 
 
 def _literal(node: exp.Expr) -> Constant | None:

@@ -503,6 +503,21 @@ def test_barrier_is_used_exactly_if_a_condition_may_fail(condition: str) -> None
         "SELECT 1 FROM orders JOIN (SELECT customer AS code FROM customers) c USING (code)",
         "SELECT 1 FROM orders, unnest([code::INTEGER])",
         "SELECT 1 FROM renamed WHERE amount = 1",
+        (
+            "FROM (SELECT * RENAME (b.n AS x) FROM (SELECT id AS n FROM orders) a, "
+            "(SELECT code::INTEGER AS n FROM orders) b) WHERE x IS NULL"
+        ),
+        (
+            "FROM (SELECT * REPLACE (1 AS z) FROM (SELECT 1 AS z) a, "
+            "(SELECT 2 AS z, id, code::INTEGER AS n FROM orders) b) q(z, id, x) WHERE x IS NULL"
+        ),
+        "FROM orders, (SELECT DATE '2026-02-30' AS d) p WHERE day = d",
+        "FROM orders, (VALUES (DATE '2026-02-01'), ('x')) p(d) WHERE day = d",
+        "FROM orders, (SELECT today() AS d UNION SELECT code::DATE FROM orders) p WHERE day = d",
+        "FROM orders, range(today(), today() + 3, INTERVAL 1 DAY) p(d) WHERE code = d",
+        "FROM orders WHERE day = (SELECT d FROM range(today(), today() + 3, INTERVAL 1 DAY) p(d))",
+        "FROM orders WHERE day = (SELECT unnest(range(today(), today() + 3, INTERVAL 1 DAY)))",
+        "FROM orders WHERE day = (SELECT d FROM (SELECT today() AS d, unnest([1, 2])) p)",
     ],
 )
 def test_barrier_is_used_if_a_failing_expression_could_be_moved(statement: str) -> None:

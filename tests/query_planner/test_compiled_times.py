@@ -3,21 +3,29 @@
 # ruff: noqa: E501 - one statement per line
 from __future__ import annotations
 
+import datetime as dt
+import io
 import random
 from collections.abc import Iterator
 from dataclasses import replace
 
 import duckdb
+import pyarrow as pa
 import pytest
+from planner_spread_world import ACME
 from planning_gateway import PlanningGateway, planning_gateway
 
 from accel_dask.errors import QueryError, ScanLimit
+from accel_dask.model.access.roles import Grant, Role, TenantAccess
+from accel_dask.model.principal import Principal
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.duckdb import statement
 from accel_dask.sql.frontends.postgres import translator
 
 ROLLUPS = {"requests": ["hourly: date_trunc('hour', started), service; count(*), sum(bytes)"]}
+ROLE = Role(tenant=ACME, name="viewer", grants=(Grant(table="requests", where="service = 1"),))
+VIEWER = Principal(user="ann", tenant=ACME, roles=(ROLE.name,))
 A, B, C = (f"TIMESTAMP '{{{name}}}'" for name in "abc")
 HOURS = f"generate_series({A}, {B}, INTERVAL '1 hour') g(h)"
 IN_HOUR = "started >= h AND started < h + INTERVAL '1 hour'"
@@ -38,6 +46,11 @@ TILES = [
     f"SELECT time_bucket(INTERVAL '2 hours', started, {B}) AS t, count(*) AS n {SINCE} GROUP BY 1",
     f"SELECT h, count(*) AS n FROM (VALUES ({A}, INTERVAL '1 hour'), ({B}, INTERVAL '1 month')) g(h, w) JOIN requests ON started >= h AND started < w + h GROUP BY 1",
 ]
+GENERATED_PERIODS = [
+    *TILES[:2],
+    *TILES[3:5],
+    f"WITH p AS (SELECT {A} AS a, {B} AS b) SELECT count(*) AS n FROM requests WHERE started >= (SELECT a FROM p) AND started < (SELECT b FROM p)",
+]
 DEPENDING_ON_VALUES = [
     f"SELECT {PERIOD}, count(*) {SINCE} GROUP BY {PERIOD}",
     f"SELECT started > {B} AS x, count(*) AS n {SINCE} GROUP BY started > {C}",
@@ -55,7 +68,7 @@ WEIGHTS = [4, 4, 6, 4, 6, 2, 1, 1]
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["one host", "two hosts"])
 def gateway(request: pytest.FixtureRequest) -> Iterator[PlanningGateway]:
-    with planning_gateway(request.param, ROLLUPS) as found:
+    with planning_gateway(request.param, ROLLUPS, TenantAccess.of([ROLE], [])) as found:
         yield found
 
 
@@ -129,6 +142,34 @@ def test_clock_prunes_wherever_it_is_read(
     sql = template.replace(A, start).replace("'{a}'", start).replace(B, "now() - INTERVAL '1 hour'")
     (used,) = gateway.plan(sql, dialect).datasets
     assert (used.shards, used.rollup) == (2, "hourly")
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+@pytest.mark.parametrize("template", GENERATED_PERIODS)
+def test_generated_period_reads_a_rollup_under_a_row_policy(
+    gateway: PlanningGateway, template: str, dialect: str
+) -> None:
+    plan = gateway.plan(sql := at(template, 1), dialect, VIEWER)
+    assert (plan.datasets[0].shards, plan.datasets[0].rollup) == (1, "hourly")
+    if dialect == "duckdb":
+        visible = sql.replace("requests", "(FROM requests WHERE service = 1) r")
+        assert sorted(gateway.world.run(plan).rows) == sorted(gateway.world.expected(visible).rows)
+        assert "OFFSET 0" in gateway.plan(sql.replace("04-19", "04-31"), dialect, VIEWER).sql
+
+
+@pytest.mark.parametrize("template", GENERATED_PERIODS)
+def test_generated_period_with_bound_times_is_pruned(
+    gateway: PlanningGateway, template: str
+) -> None:
+    sql = template.replace(A, "$1").replace(B, "$2::TIMESTAMP").replace(C, "$1")
+    values = [dt.datetime.fromisoformat("2024-04-19 01:00"), "2024-04-19 06:00"]
+    row = pa.record_batch([[value] for value in values], names=["a", "b"])
+    with pa.ipc.new_stream(stream := io.BytesIO(), row.schema) as writer:
+        writer.write(row)
+    plan = gateway.plan(sql, parameters=stream.getvalue(), parameter_count=2)
+    assert (plan.datasets[0].shards, plan.datasets[0].rollup) == (1, "hourly")
+    found, expected = gateway.world.run(plan), gateway.world.expected(sql, values)
+    assert (found.types, sorted(found.rows)) == (expected.types, sorted(expected.rows))
 
 
 @pytest.mark.parametrize("minutes", [(0, 20), (20, 0)])
@@ -213,3 +254,15 @@ def test_range_of_an_exponentially_large_expression_is_not_computed(
         "SELECT count(*) AS n FROM c25, requests WHERE started >= TIMESTAMP '2024-04-19' + i * INTERVAL 1 HOUR"
     )
     assert gateway.plan(sql).datasets[0].shards == 4
+
+
+def test_enum_labels_that_look_like_dates_are_compared_as_in_a_new_statement() -> None:
+    rows = "SELECT i, ['2024-03-01', '2024-01-01'][i % 2 + 1] AS e FROM range(5) t(i)"
+    source = "(SELECT e::ENUM('2024-03-01', '2024-01-01') AS e FROM t) s"
+    with planning_gateway(1, {}, tables={"t": (rows, "0")}) as own:
+        for day in ("2024-02-01", "2024-03-01", "2024-01-01", "2024-02-02"):
+            sql = f"SELECT count(*) FILTER (WHERE e > '{day}') AS n FROM {source}"
+            assert (
+                own.plan(sql).fragments[0].sql
+                == plan_query(sql, own.world.context).fragments[0].sql
+            )

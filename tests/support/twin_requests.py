@@ -53,6 +53,8 @@ _GRAMMAR: Final = {
         d!  SELECT count(*) AS n FROM notes WHERE day > (SELECT max({hidden}) FROM notes)
         dpm SELECT {measure} AS a FROM notes t WHERE id > (SELECT min(id) + {count} FROM notes)
         dp  SELECT d, {measure} AS a FROM (VALUES (DATE '2026-03-02'), (DATE '2026-03-09')) g(d) LEFT JOIN {table} t ON day = d GROUP BY 1
+        dp  SELECT d, {measure} AS a FROM generate_series(DATE {date}, DATE {date}, INTERVAL '1 day') g(d) LEFT JOIN {table} t ON day = d::DATE GROUP BY 1
+        dp  WITH p AS (SELECT DATE {date} AS d) SELECT {measure} AS a FROM {table} t WHERE day {operator} (SELECT d FROM p)
         dpm SELECT ward, (SELECT {stored} FROM visits t WHERE region = w.name AND {period}) AS a FROM wards w
         d!  SELECT count(*) AS n FROM (SELECT 'EU' AS {hidden}) w WHERE EXISTS (SELECT * FROM visits WHERE region = {hidden})
         d!  WITH p AS (SELECT DATE '2000-01-01' AS {hidden}) SELECT count(*) AS n FROM {table} t, p WHERE day > {hidden}

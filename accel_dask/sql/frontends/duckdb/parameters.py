@@ -39,6 +39,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
+from accel_dask.sql.nodes import has_only
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
@@ -87,6 +88,9 @@ _NEED_VALUES: Final = (
 """In these nodes, a constant is validated, or can determine the names of the result columns."""
 _SETS: Final = (exp.Rollup, exp.Cube, exp.GroupingSets)
 _TIMES: Final = DATE_TYPES | TIME_TYPES
+_TIME_CALLS: Final = frozenset(
+    [*CLOCK_KINDS, "date", "epoch_ms", "make_date", "make_timestamp", "strptime", "to_timestamp"]
+)
 _AFTER_GROUPING: Final = (exp.Having, exp.Qualify)
 
 
@@ -307,10 +311,21 @@ def is_compared_value(node: exp.Expr) -> bool:
     return is_compared and is_value(node)
 
 
+def is_generator_value(node: exp.Expr) -> bool:
+    """Return whether `node` is in a constant from which a series, VALUES or a CTE makes rows."""
+    owner = _largest_constant(node).parent
+    if isinstance(owner, exp.Alias):
+        is_source = isinstance(owner.parent, exp.Select) and has_only(owner.parent, "expressions")
+    else:
+        is_source = is_series(owner) or (owner is not None and isinstance(owner.parent, exp.Values))
+    clause = node.find_ancestor(exp.From, exp.Join, exp.With)
+    return is_source and clause is not None and _is_in_condition(clause, has_condition=True)
+
+
 def _is_time(constant: exp.Expr) -> bool:
-    """Return whether a constant expression has a typed time or the clock in it."""
+    """Return whether a constant expression has a time in it."""
     return any(
-        called(node) in CLOCK_KINDS or (isinstance(node, exp.DataType) and node.this in _TIMES)
+        called(node) in _TIME_CALLS or (isinstance(node, exp.DataType) and node.this in _TIMES)
         for node in constant.walk()
     )
 
@@ -345,7 +360,7 @@ def _is_read_as_time(node: exp.Expr) -> bool:
     """Return whether `node` is a string that a cast or a comparison might convert to a time."""
     if isinstance(parent := node.parent, exp.Cast):
         return node.is_string and parent.to.this in _TIMES
-    return node.is_string and isinstance(parent, _ORDERINGS)
+    return node.is_string and isinstance(parent, (*_ORDERINGS, exp.Date))
 
 
 def _instant(text: str) -> int | None:
