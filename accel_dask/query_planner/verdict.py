@@ -15,7 +15,7 @@ from sqlglot import exp
 from accel_dask.query_planner.plan import Series, Verdict
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.calls import calls_in
+from accel_dask.sql.calls import calls_in, returns_rows
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.nodes import count_of, own_nodes
@@ -24,7 +24,6 @@ _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""
 _MAX_DEPTH: Final = 64
 _GROUPING_SETS: Final = (exp.Cube, exp.Rollup, exp.GroupingSets)
-_UNNESTS: Final = (exp.Unnest, exp.Explode)
 
 
 class _Unbounded(Exception):
@@ -124,7 +123,9 @@ class _Bounds:
 
     def __init__(self, names: Names) -> None:
         self._bindings = names.bindings
-        self._may_repeat_rows = bool(names.parsed.find_all(*_GROUPING_SETS, *_UNNESTS))
+        self._may_repeat_rows = names.parsed.mentions("unnest") or bool(
+            names.parsed.find_all(*_GROUPING_SETS)
+        )
         self.ctes: list[tuple[int, _Bound]] = []
         """The node ID and the bound of each CTE. A CTE comes after those that it reads."""
 
@@ -239,7 +240,7 @@ def _repetition(select: exp.Select) -> _Bound | None:
     group = select.args.get("group")
     if group is not None and group.find(*_GROUPING_SETS):
         return _unbounded("grouping sets repeat rows", "GROUP BY")
-    if any(isinstance(node, _UNNESTS) for item in select.expressions for node in own_nodes(item)):
+    if any(returns_rows(node) for item in select.expressions for node in own_nodes(item)):
         return _unbounded("an unnested list can have any length", "UNNEST")
     return None
 

@@ -89,7 +89,7 @@ _TAIL_ARGS: Final = ("order", "limit", "offset")
 
 _SPECIAL: Final = (
     exp.Star, exp.Columns, exp.Unnest, exp.Explode, exp.Window, exp.Rollup, exp.Cube,
-    exp.GroupingSets, exp.Tuple, exp.Collate,
+    exp.GroupingSets, exp.Tuple, exp.Collate, exp.Dot,
 )  # fmt: skip
 """The nodes that can change the columns of a select list, or prevent the pushdown of filters."""
 _PLAIN_ITEMS: Final = (exp.Alias, exp.Column, exp.Identifier, exp.Literal, exp.Null, exp.Star)

@@ -18,6 +18,7 @@ from accel_dask.sql.bind.sources import (
     output_of,
     type_of,
 )
+from accel_dask.sql.calls import returns_rows
 from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.implicit_names import has_columns_call
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
@@ -170,7 +171,7 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types, may_expand: bool) 
     special = inner.find(exp.Star, exp.Unnest, exp.Explode) if may_expand else None
     if isinstance(special, exp.Star) and inner.find(exp.Count) is None:
         return UNKNOWN_OUTPUT  # such as `* LIKE 'a%'`
-    unnested = inner.find(exp.Unnest, exp.Explode) if special is not None else None
+    unnested = next(filter(returns_rows, inner.walk()), None) if may_expand else None
     if unnested is not None and _may_be_several(unnested, types):
         return UNKNOWN_OUTPUT
     column = OutputColumn(folded(name), expressions=(inner,), spelling=name)
@@ -232,5 +233,5 @@ def _apply_star_modifiers(star: exp.Expr, columns: Output) -> Output:
             for column in columns.columns
             if column.name not in left_out
         ),
-        is_complete=columns.is_complete and star.find(exp.Unnest, exp.Explode) is None,
+        is_complete=columns.is_complete and not any(map(returns_rows, star.walk())),
     )

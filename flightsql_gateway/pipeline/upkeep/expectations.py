@@ -16,7 +16,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.calls import plain_arguments, row_of
+from accel_dask.sql.calls import plain_arguments, returns_rows, row_of
 from accel_dask.sql.compose import Sql, listed
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
 from accel_dask.sql.nodes import bare, count_of, has_only
@@ -118,7 +118,8 @@ def _items(tree: exp.Expr, column_count: int) -> list[exp.Expr]:
     if not isinstance(tree, exp.Select) or len(tree.expressions) != column_count:
         return []
     expands = any(
-        isinstance(node, exp.Columns | exp.Explode | exp.Unnest)
+        isinstance(node, exp.Columns)
+        or returns_rows(node)
         or (isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count))
         for item in tree.expressions
         for node in item.walk()

@@ -44,10 +44,13 @@ GRAMMAR = {
         "({row}) a {side} JOIN ({row}) b USING ({name})", "({row}) a NATURAL {side} JOIN ({row}) b",
         "({row}) a, LATERAL (SELECT {column} AS {name}, # AS {name}) b",
     ),
+    "fields": ("unnest({struct})", "{struct}.unnest()", "main.unnest({struct})"),
+    "struct": ("struct_pack(x := #, y := #)",),
     "side": ("LEFT", "RIGHT", "FULL", "ANTI"),
     "row": (
         "SELECT # AS x, # AS y", "SELECT # AS {name}, # AS {name}", "SELECT # AS {name}, # AS {name}",
         "SELECT 0, # AS {name}", "SELECT # AS {name}, unnest([#]) AS {name}", "SELECT # AS y, y AS x",
+        "SELECT # AS x, # AS X, # AS x_1", "SELECT {fields} AS z, # AS x",
     ),
     "column": ("{name}", "a.{name}", "b.{name}"),
     "name": ("x", "x", "y", "Y", "z"),
