@@ -266,3 +266,10 @@ def test_enum_labels_that_look_like_dates_are_compared_as_in_a_new_statement() -
                 own.plan(sql).fragments[0].sql
                 == plan_query(sql, own.world.context).fragments[0].sql
             )
+
+
+def test_list_of_dates_is_not_translated_as_one_time(gateway: PlanningGateway) -> None:
+    sql = "SELECT count(*) FILTER (WHERE sold::text IN ({})) AS n FROM sales"
+    for items in ("'2024-03-01'", "'2024-03-02'", "'2024-03-03'", "'2024-03-01', '2024-03-02'"):
+        plan = gateway.plan(sql.format(items), "postgres")
+        assert gateway.world.run(plan).rows == gateway.world.expected(sql.format(items)).rows

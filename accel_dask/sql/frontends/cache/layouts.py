@@ -20,8 +20,8 @@ from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint, Lexicon
 
 MARKER: Final = "\1"
 """Starts the quoted name that replaces a condition. The condition's index follows."""
-is_time: Final = re.compile(r"'[0-9]{4}-[0-9]").match
-"""Tests whether a literal starts like a date."""
+is_time: Final = re.compile(r"'[0-9]{4}-[0-9][^']*'").fullmatch
+"""Tests whether a literal is one string that starts like a date, and not an IN list of several."""
 
 
 class Part(NamedTuple):

@@ -407,14 +407,11 @@ class CachingTranslator(ABC, Generic[_C, _R]):
     ) -> _CompiledQuery:
         """Compile `query`, whose translation for `times` is `known`."""
         defer = (lambda index, _: f"{_BOUNDARY}{index}{_BOUNDARY}") if known.clauses else None
+        expected = [known.start, *(one.following for one in known.clauses)]
         with suppress(*_FAILURES):
-            new = _CompiledQuery(
-                known, self._compile_query(query.tree, indexes, times, context, defer)
-            )
-            if known.sql and new.pieces(times, context) == [
-                known.start,
-                *(one.following for one in known.clauses),
-            ]:
+            fill = self._compile_query(query.tree, indexes, times, context, defer)
+            new = _CompiledQuery(known, fill)
+            if known.sql and new.pieces(times, context) == expected:
                 return new
         return _CompiledQuery(known, _NOT_COMPILED[0])
 

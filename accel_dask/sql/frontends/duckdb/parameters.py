@@ -1,9 +1,8 @@
 """Turns the literals of a statement's conditions, and its times, into parameters.
 
-The value of such a literal affects neither parsing nor validation, so one
-compiled statement serves all values. The other literals are *fixed*: two statements share a
-compilation only if their fixed literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is
-a parameter and 10 is fixed.
+The value of such a literal affects neither parsing nor validation, so one compiled statement serves
+all values. The other literals are *fixed*: two statements share a compilation only if their fixed
+literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is a parameter and 10 is fixed.
 """
 
 from __future__ import annotations
