@@ -18,12 +18,11 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import calls_in, returns_rows
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
-from accel_dask.sql.nodes import count_of, own_nodes
+from accel_dask.sql.nodes import GROUPING_SETS, count_of, own_nodes
 
 _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""
 _MAX_DEPTH: Final = 64
-_GROUPING_SETS: Final = (exp.Cube, exp.Rollup, exp.GroupingSets)
 
 
 class _Unbounded(Exception):
@@ -124,7 +123,7 @@ class _Bounds:
     def __init__(self, names: Names) -> None:
         self._bindings = names.bindings
         self._may_repeat_rows = names.parsed.mentions("unnest") or bool(
-            names.parsed.find_all(*_GROUPING_SETS)
+            names.parsed.find_all(*GROUPING_SETS)
         )
         self.ctes: list[tuple[int, _Bound]] = []
         """The node ID and the bound of each CTE. A CTE comes after those that it reads."""
@@ -238,7 +237,7 @@ def _pivoted(source: _Bound, pivot: exp.Pivot) -> _Bound:
 def _repetition(select: exp.Select) -> _Bound | None:
     """Return why `select` can return any number of rows for each of its input rows, or None."""
     group = select.args.get("group")
-    if group is not None and group.find(*_GROUPING_SETS):
+    if group is not None and group.find(*GROUPING_SETS):
         return _unbounded("grouping sets repeat rows", "GROUP BY")
     if any(returns_rows(node) for item in select.expressions for node in own_nodes(item)):
         return _unbounded("an unnested list can have any length", "UNNEST")

@@ -184,6 +184,7 @@ def opaque_part(select: exp.Select) -> str:
     return ""
 
 
+GROUPING_SETS: Final = (exp.Rollup, exp.Cube, exp.GroupingSets)
 _OPAQUE: Final[dict[type[exp.Expr], str]] = {
     exp.Collate: "COLLATE",
     exp.Columns: "COLUMNS()",

@@ -81,7 +81,9 @@ def series_arguments(call: exp.Expr) -> list[exp.Expr]:
     """Return the start, the stop and the step of a series."""
     given, (zero, one) = call.expressions, map(exp.Literal.number, (0, 1))
     start, stop, step = (zero, given[0], one) if len(given) == 1 else (*given, one)[:3]
-    return [start, stop, exp.cast(step, "INTERVAL") if step.is_string else step]
+    if step.is_string:
+        step = exp.Cast(this=step.copy(), to=exp.DataType(this=exp.DType.INTERVAL))
+    return [start, stop, step]
 
 
 def definitions_of(column: exp.Expr, names: Names) -> Sequence[exp.Expr]:

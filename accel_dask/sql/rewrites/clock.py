@@ -49,7 +49,7 @@ from accel_dask.sql.frontends.duckdb.parameters import (
 )
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
-from accel_dask.sql.nodes import bare, has_only, unparenthesized
+from accel_dask.sql.nodes import GROUPING_SETS, bare, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import COMPARISONS, Term, time_function
@@ -62,7 +62,6 @@ _CONSTANT_LENGTH: Final = 60
 """The maximum length of the constant that replaces a call."""
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
 """A time at which an expression is evaluated to find out whether it can be evaluated."""
-_SETS: Final = (exp.Rollup, exp.Cube, exp.GroupingSets)
 _SUBQUERY_PARTS: Final = (exp.Alias, exp.Select, exp.Subquery)
 
 
@@ -208,11 +207,11 @@ def clock_template(
 
 def _keys_of_sets(parsed: ParsedQuery) -> Iterator[exp.Expr]:
     """Yield the keys of all grouping sets, and the result columns that they might refer to."""
-    for sets in parsed.find_all(*_SETS):
+    for sets in parsed.find_all(*GROUPING_SETS):
         items = sets.parent_select.expressions if sets.parent_select else []
         names = [folded(item.alias) for item in items]
         for key in sets.walk(
-            prune=lambda node: not isinstance(node, (*_SETS, exp.Tuple, exp.Paren))
+            prune=lambda node: not isinstance(node, (*GROUPING_SETS, exp.Tuple, exp.Paren))
         ):
             yield key
             yield from (items[n - 1] for n in ordered_by(key, names) if 0 < n <= len(items))
@@ -220,7 +219,7 @@ def _keys_of_sets(parsed: ParsedQuery) -> Iterator[exp.Expr]:
 
 def _may_confuse(keys: Sequence[exp.Expr]) -> bool:
     """Return whether a replacement could hide or merge `keys`, which are NULL in different rows."""
-    own = (bare(key) for key in keys if not isinstance(key, (*_SETS, exp.Tuple, exp.Paren)))
+    own = (bare(key) for key in keys if not isinstance(key, (*GROUPING_SETS, exp.Tuple, exp.Paren)))
     constants = {key: found for key in own if (found := [*filter(_may_be_time, key.walk())])}
     has_calls = any(type(one) is not exp.Cast for found in constants.values() for one in found)
     return (has_calls and len(constants) > 1) or not all(key.find(exp.Column) for key in constants)

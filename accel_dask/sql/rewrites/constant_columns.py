@@ -48,9 +48,9 @@ def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
         ):
             continue
         value = _of_column(node, names) if isinstance(node, exp.Column) else _selected(node, names)
-        # A constant that can be evaluated cannot fail, so it reveals nothing about hidden rows.
         if value is None:
             continue
+        # A constant that can be evaluated cannot fail, so it reveals nothing about hidden rows.
         found = constant_of(value, examples)
         kind = found.kind if found else assumed(parsed, value, kind_of_constant)
         is_typed = kind in TIMES or (kind == "integer" and _has_parameter(value))

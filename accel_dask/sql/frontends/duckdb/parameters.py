@@ -38,7 +38,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
-from accel_dask.sql.nodes import has_only
+from accel_dask.sql.nodes import GROUPING_SETS, has_only
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
@@ -85,7 +85,6 @@ _NEED_VALUES: Final = (
     exp.WindowSpec,
 )  # fmt: skip
 """In these nodes, a constant is validated, or can determine the names of the result columns."""
-_SETS: Final = (exp.Rollup, exp.Cube, exp.GroupingSets)
 _TIMES: Final = DATE_TYPES | TIME_TYPES
 _TIME_CALLS: Final = frozenset(
     [*CLOCK_KINDS, "date", "epoch_ms", "make_date", "make_timestamp", "strptime", "to_timestamp"]
@@ -340,7 +339,12 @@ def can_be_any_time(node: exp.Expr) -> bool:
             return False
         # The keys of grouping sets are identified by their notation.
         group = None if part.arg_key in _CLAUSES else parent.args.get("group")
-        if group and group.find(*_SETS) and part.find(exp.Column) and not is_in_aggregate(node):
+        if (
+            group
+            and group.find(*GROUPING_SETS)
+            and part.find(exp.Column)
+            and not is_in_aggregate(node)
+        ):
             return False
         part = parent
     return not is_part_of_name(node)
