@@ -317,7 +317,8 @@ class _Rewrite(Inference):
         ):
             raise self._refusal(node)
         if kind == TIMESTAMPTZ and value.is_string and self._is_local_string(value):
-            self._wrap(node, "timezone({zone}, CAST({1} AS TIMESTAMP))", value)
+            cast = "TRY_CAST" if isinstance(node, exp.TryCast) else "CAST"
+            self._wrap(node, "timezone({zone}, " + cast + "({1} AS TIMESTAMP))", value)
         elif kind == TIMESTAMPTZ:
             self._to_instant(value)
         elif kind.is_time and self.of(value) == TIMESTAMPTZ:
@@ -331,7 +332,8 @@ class _Rewrite(Inference):
         unit = folded(amount.text("unit")).removesuffix("s")
         if not amount.name.lstrip("-").isdecimal():
             return False
-        if unit in CALENDAR_UNITS:
+        # Converting to local time and back could change a time in a repeated hour.
+        if unit in CALENDAR_UNITS and amount.name.strip("-0"):
             self._wrap(node.this)
             self._wrap(node)
         return unit in CLOCK_UNITS | CALENDAR_UNITS

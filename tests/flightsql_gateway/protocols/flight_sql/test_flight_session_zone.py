@@ -47,6 +47,8 @@ SUPPORTED = [
     "SELECT id FROM events WHERE ts BETWEEN DATE '2024-03-31' AND TIMESTAMPTZ '2024-10-27 01:00'",
     "SELECT id FROM events WHERE ts > '2024-03-31 01:00:00+02' AND ts::DATE = d",
     "SELECT id FROM events WHERE ts > '2024-12-31 01:00'::TIMESTAMPTZ",
+    "SELECT TRY_CAST('2024-02-30' AS TIMESTAMPTZ), TRY_CAST('2024-02-29' AS TIMESTAMPTZ)",
+    "SELECT id FROM events WHERE ts - INTERVAL 0 DAY = ts",
     "SELECT ts + INTERVAL 90 MINUTE AS a, ts - INTERVAL '1 month' AS b FROM events",
     "SELECT hour(ts AT TIME ZONE 'Asia/Tokyo') a, hour(timezone('Asia/Tokyo', wall)) b FROM events",
     "WITH m AS (SELECT d, max(ts) AS latest FROM events GROUP BY d) SELECT day(latest) FROM m",
