@@ -348,7 +348,7 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
     Every batch has the same viewers, but other days. All batches therefore cost the same, and none
     is served from the cached results of another. The warm-up has different viewers.
     """
-    database = generate(options.data, options.rows)
+    database = generate(options.data, options.rows, has_outliers=options.outliers)
     visits = workload.whole_visits(options.viewers, options.seed)
     pages = sum(one.is_dashboard for one in visits)
     queries = [query for one in visits for query in one.queries]
@@ -361,9 +361,10 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
         return workload.days_earlier(workload.realistic_load(rate, seconds, seed, END), days)
 
     caches = not options.no_cache
+    variant = ", no caches" * options.no_cache + ", outliers" * options.outliers
     load = throughput.Load(
-        name=f"dashboards-{options.rows:012}{'' if caches else '-no-cache'}",
-        title=f"Dashboards, {options.rows / 1e6:g} million rows{'' if caches else ', no caches'}",
+        name=f"dashboards-{options.rows:012}{variant.replace(',', '').replace(' ', '-')}",
+        title=f"Dashboards, {options.rows / 1e6:g} million rows{variant}",
         unit="viewers",
         units_per_batch=options.viewers,
         concurrency=4,
@@ -492,6 +493,7 @@ def parse_options() -> argparse.Namespace:
     add("--schema", choices=SCHEMAS, default="sales", help="page: names, types and spellings")
     add("--compare", action="store_true", help="page: five tiles compare periods or fill gaps")
     add("--viewers", type=int, default=60, help="viewers: size of a batch, a multiple of 12")
+    add("--outliers", action="store_true", help="viewers: add sales in the years 1970 and 9999")
     add("--no-cache", action="store_true", help="viewers: turn off all result caches")
     add("--arrival-seconds", type=float, default=15, help="viewers: length of the random arrivals")
     add("--periods", type=int, default=8, help="periods: number of measured periods")

@@ -186,6 +186,7 @@ VARCHAR: Final = Type("VARCHAR", Kind.TEXT)
 DATE: Final = Type("DATE", Kind.DATE, 32)
 TIMESTAMP: Final = Type("TIMESTAMP", Kind.TIMESTAMP, 64)
 TIMESTAMPTZ: Final = Type("TIMESTAMP WITH TIME ZONE", Kind.TIMESTAMPTZ, 64)
+TIMESTAMP_NS: Final = Type("TIMESTAMP_NS", Kind.TIMESTAMP, 64)
 NATIVE_TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
 """The types that date functions accept directly. Other types need a cast, which could overflow."""
 TIME: Final = Type("TIME", Kind.OTHER, 64)
@@ -203,7 +204,7 @@ _SCALARS: Final = {
         Type("SMALLINT", Kind.INTEGER, 16, 5), Type("USMALLINT", Kind.INTEGER, 16, 5),
         Type("UINTEGER", Kind.INTEGER, 32, 10), Type("UBIGINT", Kind.INTEGER, 64, 20),
         Type("UHUGEINT", Kind.INTEGER, 128, MAX_DIGITS),
-        *(Type(f"TIMESTAMP_{unit}", Kind.TIMESTAMP, 64) for unit in ("S", "MS", "NS")),
+        *(Type(f"TIMESTAMP_{unit}", Kind.TIMESTAMP, 64) for unit in ("S", "MS")), TIMESTAMP_NS,
     )
 } | {
     "BOOL": BOOLEAN, "INT": INTEGER, "INT4": INTEGER, "INT8": BIGINT, "LONG": BIGINT, "REAL": FLOAT,

@@ -29,6 +29,8 @@ STATUSES: Final = ("paid", "shipped", "returned")
 COUNTRIES: Final = ("us", "de", "gb", "fr", "jp", "in", "br", "ca", "es", "it", "nl", "se")
 
 _FILE_SECONDS: Final = 3 * DAY
+_OUTLIERS: Final = 0, 253_402_214_400
+"""The Unix times of 1970-01-01 and 9999-12-31."""
 _DIMENSIONS: Final = """
     CREATE TABLE stores AS
     SELECT i::INT AS store_id, 'store ' || i AS store, 'region ' || i % 8 AS region
@@ -62,10 +64,11 @@ def _between(start: int, end: int) -> str:
     return f"ts >= to_timestamp({start}) AND ts < to_timestamp({end})"
 
 
-def generate(cache: Path, rows: int) -> Database:
+def generate(cache: Path, rows: int, *, has_outliers: bool = False) -> Database:
     """Return the tables, which are generated under `cache` on first use.
 
     The files are reused on the same day. Periods such as "the last 7 days" need current rows.
+    With `has_outliers`, each file also has one sale at each of `_OUTLIERS`.
     """
 
     def write(draft: Path) -> None:
@@ -77,9 +80,13 @@ def generate(cache: Path, rows: int) -> Database:
                 plain.table(table).write_parquet(f"{draft}/{table}/0.parquet")
             for start in range(START, END, _FILE_SECONDS):
                 days = plain.table("sales").filter(_between(start, start + _FILE_SECONDS))
+                for at in _OUTLIERS if has_outliers else ():
+                    outlier = plain.sql(_sales(start, 1, at, at))
+                    outlier.insert_into("sales")
+                    days = days.union(outlier)
                 days.write_parquet(f"{draft}/sales/{start}.parquet")
 
-    name = f"{rows}-{datetime.fromtimestamp(END, UTC):%Y-%m-%d}"
+    name = f"{rows}-{datetime.fromtimestamp(END, UTC):%Y-%m-%d}{'-outliers' * has_outliers}"
     return Database(create_once(cache / name, write), SORT_KEYS)
 
 

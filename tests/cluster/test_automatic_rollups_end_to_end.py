@@ -25,6 +25,10 @@ SELECT TIMESTAMP '2024-01-01' + to_seconds(i * 30) AS ts, (hash(i) % 20)::INT AS
     'c' || hash(-i) % 4 AS channel, (i % 997)::DECIMAL(9, 2) AS price, (i % 7)::INT AS quantity
 FROM range(600000) t(i)
 """
+UNUSUAL_TIMES = """
+ALTER TABLE sales ALTER ts TYPE TIMESTAMP_NS;
+INSERT INTO sales (ts) VALUES ('1700-01-01'), ('2024-02-29 23:59:59.999999999'), ('2262-01-01')
+"""
 TILES = (
     "SELECT sum(price * quantity + 98765) AS revenue FROM sales WHERE {} AND channel <> 'c1'",
     "SELECT date_trunc('day', ts) AS day, count(*) AS n FROM sales WHERE {} GROUP BY 1 ORDER BY 1",
@@ -36,10 +40,11 @@ TILES = (
 )
 
 
-def test_dashboard_reads_rollups_that_nobody_declared(tmp_path: Path) -> None:
+@pytest.mark.parametrize("alteration", ["", UNUSUAL_TIMES], ids=["plain", "unusual times"])
+def test_dashboard_reads_rollups_that_nobody_declared(tmp_path: Path, alteration: str) -> None:
     rng = random.Random(1)
     with duckdb.connect() as plain, LocalAccelCluster(LocalOptions()) as cluster:
-        plain.execute(f"CREATE TABLE sales AS {ROWS}")
+        plain.execute(f"CREATE TABLE sales AS {ROWS}; {alteration}")
         plain.execute(
             "CREATE TABLE stores AS SELECT i::INT store, i % 3 region FROM range(20) t(i)"
         )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from types import MappingProxyType
@@ -35,6 +35,7 @@ from accel_dask.model.datasets.rollup import (
     rollup_table,
 )
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds
+from accel_dask.model.datasets.time_grains import grains_of
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, RoutingTable
@@ -55,6 +56,7 @@ from accel_dask.query_planner.plan import (
 from accel_dask.readers.measuring import column_values, measure
 from accel_dask.worker_plugin.loader.build_rollups import build_joined_rollup, check_rollup
 from accel_dask.worker_plugin.loader.calendars import period_bounds
+from accel_dask.worker_plugin.loader.outliers import with_outliers
 from accel_dask.worker_plugin.loader.validate import fields_in
 
 ACME = TenantId("acme")
@@ -311,6 +313,7 @@ def world_of(
         wanted = [_with_tables(parse_rollup(text), tables) for text in rollups.get(name, ())]
         declared = resolve_rollups(dataset, wanted, columns)
         shards, counts = [], []
+        times = {one.name: one for one in columns if one.name in known and grains_of(one.type)}
         for index, (shard, part) in enumerate(zip(tables[name].shards, parts, strict=True)):
             built = [rollup_table(dataset, one, columns) for one in declared]
             counts.append(_build(sharded, shard, built))
@@ -322,7 +325,8 @@ def world_of(
                     source_bytes=100,
                     bucket=buckets[name][index] if name in keys else None,
                     stats=(
-                        *_stats(part, known),
+                        *_stats(part, known - times.keys()),
+                        *_time_stats(sharded, shard, times.values()),
                         *field_stats(sharded, f"s_{shard}.main.data", columns),
                     )
                     if is_regular or rng.random() < 0.9
@@ -450,6 +454,16 @@ def _stats(part: pa.Table, known: Set[str]) -> tuple[ColumnStats, ...]:
             )
         )
     return tuple(found)
+
+
+def _time_stats(
+    connection: duckdb.DuckDBPyConnection, shard: ShardId, columns: Collection[Column]
+) -> list[ColumnStats]:
+    """Return the statistics that the loader measures for time columns."""
+    with connection.cursor() as cursor:
+        cursor.execute(f"USE s_{shard}; SET TimeZone = 'UTC'")
+        ((_, stats, _),) = measure(cursor, "FROM main.data", column_values(columns))
+        return [with_outliers(cursor, *both) for both in zip(columns, stats, strict=True)]
 
 
 def _periods(

@@ -130,6 +130,30 @@ def test_rows_are_sorted_compressed_and_described(tmp_path: Path) -> None:
     assert 0 < manifest.peak_memory_bytes <= getrusage(RUSAGE_SELF).ru_maxrss * 1024
 
 
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        ([None], None),
+        (["2024-02-10", "2024-04-20"], None),
+        (["2002-12-31", "2009-01-01", "2024-04-20"], ("2009-01-01", "2024-04-20", None)),
+        (["1970-01-01"] * 500 + ["9999-12-31"] * 500, ("1970-01-01", "2024-03-31", "9999-12-31")),
+        (["-infinity", "infinity"], ("0001-01-01", "2024-03-31", "9999-12-31")),
+        (["2020-01-01"] * 10, None),
+    ],
+)
+def test_outliers_of_a_time_column_are_measured(
+    tmp_path: Path, others: list[str | None], expected: tuple[str, str, str | None] | None
+) -> None:
+    days, file = [f"2024-03-{day:02}" for day in range(1, 32)] + others, tmp_path / "1.parquet"
+    duckdb.execute(f"COPY (SELECT unnest($1)::DATE AS x) TO '{file}'", [days])
+    described = DataFile(path=str(file), size_bytes=file.stat().st_size, record_count=len(days))
+    order = order_for(tmp_path, described, columns=(Column(name="x", type="DATE"),))
+    load_shard(order)
+    found = ShardDir(Path(order.shard_dir)).verify(SHARD).stats[0].outliers
+    assert ((found.before, found.upper, found.after) if found else None) == expected
+    assert not found or found.lower == "2024-03-01"
+
+
 def test_fields_of_structs_are_described_as_columns_are(tmp_path: Path) -> None:
     file = tmp_path / "1.parquet"
     rows = (

@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
+from msgspec import UNSET, UnsetType
+
 from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
 
 
@@ -70,6 +72,20 @@ class Column:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Outliers:
+    """The gaps between the typical times of a column and its outliers; see `typical_times`.
+
+    Each value is at most `before`, between `lower` and `upper`, or at least `after`. An end without
+    outliers is None. The bounds have the format of `ColumnStats`.
+    """
+
+    before: str | None
+    lower: str
+    upper: str
+    after: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ColumnStats:
     """The statistics of one column. Any of them may be unknown.
 
@@ -84,6 +100,8 @@ class ColumnStats:
     upper: str | None = None
     exact: bool = False
     """Whether the bounds are the actual minimum and maximum."""
+    outliers: Outliers | UnsetType = UNSET
+    """Only a loader measures this. Unlike None, UNSET takes no space in an epoch's record."""
 
     def __post_init__(self) -> None:
         # Intern the name to save memory: every process stores it once per shard.

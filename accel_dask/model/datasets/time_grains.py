@@ -32,15 +32,17 @@ UNIFORM_GRAINS: Final = GRAINS[: GRAINS.index("week")]
 """The grains whose buckets all have the same length and are aligned to 1970-01-01."""
 
 _ZONED: Final = "TIMESTAMP WITH TIME ZONE"
-_GRAINS_OF: Final = {"DATE": GRAINS[len(UNIFORM_GRAINS) :], "TIMESTAMP": GRAINS, _ZONED: GRAINS}
+_NANOSECONDS: Final = "TIMESTAMP_NS"
+_GRAINS_OF: Final = {
+    "DATE": GRAINS[len(UNIFORM_GRAINS) :],
+    **dict.fromkeys(["TIMESTAMP", _NANOSECONDS, _ZONED], GRAINS),
+}
+MAX_NANOSECOND_TIME: Final = 100_000 * _DAY * 1_000_000
+"""A TIMESTAMP_NS is truncated only within this many microseconds of 1970, so nothing overflows."""
 
 
 def grains_of(kind: str) -> tuple[str, ...]:
-    """Return the grains to which a column of type `kind` can be truncated, finest first.
-
-    A TIMESTAMP_NS column cannot be truncated. DuckDB's date functions round its values to
-    microseconds, and rounding can move a value into the next bucket.
-    """
+    """Return the grains to which a column of type `kind` can be truncated, finest first."""
     return _GRAINS_OF.get(kind, ())
 
 
@@ -66,7 +68,15 @@ def bucket_start(grain: str, column: str, kind: str) -> str:
     """Return SQL that truncates `column` to the start of its bucket. `kind` is the column's type.
 
     The result has the same type, and does not depend on the session's time zone.
+
+    A TIMESTAMP_NS in the last microsecond of a bucket is not truncated, because some of DuckDB's
+    functions round it into the next bucket, and others do not.
     """
+    if kind == _NANOSECONDS:
+        at = f"epoch_us({column})"
+        start, later = (truncation(grain, f"make_timestamp({at} + {n})") for n in (0, 1))
+        is_inside = f"abs({at}) < {MAX_NANOSECOND_TIME} AND {start} = {later}"
+        return f"CASE WHEN {is_inside} THEN TRY_CAST({start} AS {kind}) ELSE {column} END"
     if kind != _ZONED:
         return f"CAST({truncation(grain, column)} AS {kind})"
     start = truncation(grain, f"make_timestamp(epoch_us({column}))")
@@ -77,7 +87,7 @@ def bucket_start(grain: str, column: str, kind: str) -> str:
 def bucket_bounds(grain: str, value: str, kind: str) -> tuple[str, str]:
     """Return SQL for the start and the end of the time bucket that contains `value`.
 
-    `kind` is the type of `value`. Neither expression raises an error. If the type cannot represent
+    Both have the type `kind`. Neither expression raises an error. If the type cannot represent
     the start, the first expression is NULL, so a comparison with it matches no rows. If the type
     cannot represent the end, the second expression is infinity.
     """

@@ -21,7 +21,7 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
-from accel_dask.query_planner.distribute.ranges import column_range
+from accel_dask.query_planner.distribute.ranges import likely_times
 from accel_dask.query_planner.distribute.templates import Placeholders, Run
 from accel_dask.query_planner.physical import relation_of
 from accel_dask.sql.bind.scans import Scan
@@ -127,7 +127,7 @@ def _window(column: Column, columns: Sequence[Column], scan: Scan) -> _Window:
     def relation(indexes: list[int]) -> str:
         return relation_of(scan.route, [shards[index].shard_id for index in indexes], columns)
 
-    ranges = {i: found for i in scan.shards if (found := column_range(scan, column, [i]))}
+    ranges = {i: found for i in scan.shards if (found := likely_times(scan, column, [i]))}
     newest, rows = [], 0
     for index in sorted(ranges, key=lambda index: ranges[index][1], reverse=True):
         newest.append(index)

@@ -17,6 +17,7 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.model.serving.zone_hints import MAX_DAYS, ZONE, hinted_conversion
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.query_planner.prune.outliers import typical_range
 from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.scans import Scan
@@ -120,7 +121,7 @@ class _Conversion(NamedTuple):
         return f"invoke(lambda {_PARAMETER}: {body}, " if body else f"timezone('{self.zone}', "
 
     def _hinted(self, name: str, scan: Scan) -> str:
-        times = column_range(scan, self.source, scan.shards)
+        times = likely_times(scan, self.source, scan.shards)
         if times is None or _known_rows(scan) < _MIN_ROWS:
             return ""
         margin = 0 if self.column and not self.is_local else _MARGIN_DAYS
@@ -247,10 +248,9 @@ def _is_exact(call: exp.Expr, name: str) -> bool:
 
 
 def _if_finite(fast: str, written: str, column: Column, scan: Scan) -> str:
-    # `epoch_us` returns NULL for an infinite value.
+    # `epoch_us` returns NULL for an infinite value, and the types number the years BC differently.
     times = _measured_range(scan, column) if _known_rows(scan) >= _MIN_ROWS else None
-    is_finite = times is not None and max(map(abs, times)) <= _LAST_DAY * DAY_MICROSECONDS
-    return fast if is_finite else written
+    return fast if times and times[0] >= -_LAST_DAY * DAY_MICROSECONDS else written
 
 
 def _table_column(column: exp.Column, names: Names) -> tuple[Scan, Column] | None:
@@ -312,17 +312,22 @@ def _distinct_count(sql: str, column: Column, scan: Scan) -> str:
     return f"coalesce(bit_count(bitstring_agg({sql}, {low}, {high})), 0)"
 
 
-def column_range(scan: Scan, column: Column, shards: Collection[int]) -> tuple[int, int] | None:
-    """Return the bounds of an integer or time column in `shards`, or None if they are unknown."""
-    names = [one.name for one in scan.route.columns]
-    if column.name not in names:  # a measure of a rollup
-        return None
-    return value_range(scan.route, names.index(column.name), shards)
+def likely_times(scan: Scan, column: Column, shards: Collection[int]) -> tuple[int, int] | None:
+    """Return the `typical_range` of a time column in `shards`."""
+    index = _index_of(scan, column)
+    return None if index is None else typical_range(scan.route, index, shards)
 
 
 def _measured_range(scan: Scan, column: Column) -> tuple[int, int] | None:
     # The bounds of a cold shard come from the source.
-    return column_range(scan, column, scan.shards) if scan.route.cold is ColdPolicy.REFUSE else None
+    index = _index_of(scan, column) if scan.route.cold is ColdPolicy.REFUSE else None
+    return None if index is None else value_range(scan.route, index, scan.shards)
+
+
+def _index_of(scan: Scan, column: Column) -> int | None:
+    """Return the index of a dataset's column, or None for a measure of a rollup."""
+    names = [one.name for one in scan.route.columns]
+    return names.index(column.name) if column.name in names else None
 
 
 def _known_rows(scan: Scan) -> int:

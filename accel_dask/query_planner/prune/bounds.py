@@ -226,7 +226,7 @@ def _unknown_in(bounds: Bounds, shards: int) -> Bounds:
 
 def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:  # noqa: PLR0911 - one case for each step
     match step:
-        case ("same",):
+        case ("same",) | ("rounded",):  # The bounds of nanoseconds are rounded outward.
             return lower, upper
         case ("zone",):  # No offset from UTC reaches a day.
             return _moved(lower, -DAY_MICROSECONDS, LOWEST), _moved(

@@ -34,7 +34,7 @@ The function returns None if those columns cannot be determined.
 
 _PARTS: Final = frozenset(["year", "quarter", "month", "day"])
 _UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
-_WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamptz"])
+_WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamp_ns", "timestamptz"])
 _EXACT_DIGITS: Final = {"SMALLINT": 4, "INTEGER": 9, "BIGINT": 18, "DOUBLE": 15}
 """Each of these types can represent every integer with so many digits."""
 _MAX_MONTHS: Final = 12
@@ -58,6 +58,10 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
     inner = operand_of(inner_node, resolve)
     if inner is None or inner.kind not in _WITH_CALENDAR:
         return None
+    if inner.kind == "timestamp_ns":
+        if conversion_of(node) or _shift_of_time(node):
+            return None  # The result has nanoseconds too, which the steps do not expect.
+        step = ("rounded",) if step == SAME else step
     return inner if inner.kind == kind == "date" else _applied(step, kind, inner)
 
 

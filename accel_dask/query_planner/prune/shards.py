@@ -18,6 +18,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import by_period, in_null_row, in_shards
 from accel_dask.query_planner.prune.conditions import OPAQUE, Condition, compile_condition
 from accel_dask.query_planner.prune.links import Filtered, Link, joinable, links_of
+from accel_dask.query_planner.prune.outliers import split_routes, whole_shards
 from accel_dask.query_planner.prune.predicates import (
     TRUE,
     UNKNOWN,
@@ -27,7 +28,7 @@ from accel_dask.query_planner.prune.predicates import (
     shard_set,
 )
 from accel_dask.sql.bind.binder import Bindings, Filter, bind, datasets_of
-from accel_dask.sql.bind.sources import Operand
+from accel_dask.sql.bind.sources import Operand, Place
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.tree import Values
 
@@ -67,6 +68,10 @@ class Pruning:
         """The instances whose values restrict the join keys of another one."""
         if not bindings.is_complete:
             self.instances = []
+        self.read = {link.place for link in self.links}
+        """The columns whose bounds can exclude shards."""
+        for _, _, reads in self.conditions:
+            self.read.update(Place(table, one) for table, some in reads.items() for one in some)
 
     def _add(self, found: Filter) -> None:
         columns: dict[int, set[int]] = {}
@@ -111,11 +116,7 @@ def _remaining(
     conditions: Conditions, of_tables: Sequence[DatasetRoute]
 ) -> dict[int, RemainingShards]:
     statement = conditions[0][0]
-    routes = [*map(of_tables.__getitem__, statement.instances)]
-    # A calendar table is pruned period by period, which narrows the range of its join keys.
-    for instance in statement.joined:
-        if routes[instance].periods:
-            routes[instance] = routes[instance].derive(by_period)
+    routes = [_in_parts(statement, n, of_tables[t]) for n, t in enumerate(statement.instances)]
     tables = [Filtered(route, route.derive(_with_rows)) for route in routes]
     columns = [_NO_COLUMNS] * len(routes)
     for pruning, values in conditions:
@@ -140,12 +141,23 @@ def _remaining(
     remaining: dict[int, RemainingShards] = {}
     for instance, table in enumerate(statement.instances):
         kept, used = matching[instance], columns[instance]
-        if routes[instance] is not of_tables[table]:
-            kept = int(kept != 0)
+        if routes[instance] is not (whole := of_tables[table]):
+            kept = int(kept != 0) if len(whole.shards) == 1 else whole_shards(whole, kept)
         if other := remaining.get(table):  # A CTE must read what any of its references needs.
             kept, used = kept | shard_set(other.shards), used.union(other.columns)
         remaining[table] = RemainingShards(indexes_of(kept), used)
     return remaining
+
+
+def _in_parts(statement: Pruning, instance: int, route: DatasetRoute) -> DatasetRoute:
+    """Return a route whose shards are parts of the real ones, if those have narrower bounds."""
+    # A calendar table is pruned period by period, which narrows the range of its join keys.
+    if route.periods and instance in statement.joined:
+        return route.derive(by_period)
+    for column, split in route.derive(split_routes).items():
+        if (instance, column) in statement.read:
+            return split
+    return route
 
 
 def _with_rows(route: DatasetRoute) -> int:

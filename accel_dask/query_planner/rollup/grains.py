@@ -42,7 +42,7 @@ from accel_dask.sql.constants import (
 )
 from accel_dask.sql.nodes import has_only
 from accel_dask.sql.tree import called
-from accel_dask.sql.types import BIGINT, DOUBLE, TIMESTAMP, TIMESTAMPTZ
+from accel_dask.sql.types import BIGINT, DOUBLE, NATIVE_TIMES, TIMESTAMP, TIMESTAMPTZ
 
 _TRUNCATED: Final = {
     **{grain: grain for grain in GRAINS},
@@ -333,6 +333,7 @@ class BucketProof:
             return None
         if isinstance(right, _Advancing):  # both advance equally, so their difference does not
             is_exact = (left.form, right.form) in {("time", "interval"), ("integer", "integer")}
+            is_exact &= not any(map(self._keeps_nanoseconds, node.find_all(exp.Column)))
             return _CONSTANT if is_exact and isinstance(node, exp.Sub) else None
         if left.form == "integer":
             if shift := self._shift(operand):
@@ -347,6 +348,12 @@ class BucketProof:
                 return _Advancing("interval", None)
             return self._shifted(left, operand.unnest())
         return None
+
+    def _keeps_nanoseconds(self, column: exp.Column) -> bool:
+        """Return whether the time has digits that operations keep, round or drop as they choose."""
+        is_cast = isinstance(cast := column.parent, exp.Cast) and is_plain_type(cast.to, TIME_TYPES)
+        is_native = self._names.type_of(column) in NATIVE_TIMES
+        return self._is_column(column) and not (is_cast or is_native)
 
     def _shift(self, node: exp.Expr) -> TimeRange | None:
         """Return the bounds of a constant integer, if it is a whole number of buckets."""

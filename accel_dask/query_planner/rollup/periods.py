@@ -4,13 +4,16 @@ A comparison such as `ts >= '2025-03-01 10:30'` has the same result for all rows
 in the one bucket that contains the constant. Such a bucket is an *edge*. The query reads the edges
 from the dataset's rows, and all other buckets from the rollup. Its conditions are not rewritten, so
 the comparisons can be anywhere in the SELECT, such as under OR or in a FILTER clause.
+
+Some groupings, such as local days, can be proven to keep buckets whole only within certain years.
+The outliers before and after those years are then edges too.
 """
 
 from __future__ import annotations
 
 import datetime as dt
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -19,10 +22,13 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import (
     GRAIN_SECONDS,
+    MAX_NANOSECOND_TIME,
     bucket_bounds,
 )
 from accel_dask.model.names import folded
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import bounds_of, value_range
+from accel_dask.query_planner.prune.outliers import split_by, typical_range, whole_shards
 from accel_dask.query_planner.rollup.boundaries import Boundaries, bucket_start
 from accel_dask.query_planner.rollup.grains import ERA, BucketProof, TimeRange
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
@@ -44,10 +50,12 @@ from accel_dask.sql.nodes import conjuncts_of, has_only, names_in
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import TIMESTAMP, TIMESTAMP_NS, Type
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The assumed time span of a shard that has no statistics."""
+_REGULAR_TIMES: Final = ERA, 32 * ERA
+"""The years 1974 to 2097, in which `BucketProof` knows time zones and the rounding of doubles."""
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
     exp.GTE: (True, False),
@@ -107,7 +115,9 @@ class TimeUses:
         self._scope = scope
         self._boundaries = Boundaries(names)
         self._aliases = names.bindings.item_names
-        self._proofs: dict[tuple[str, str], BucketProof] = {}
+        self._proofs: dict[tuple[str, str, TimeRange | None], BucketProof] = {}
+        self.proven: Final[dict[tuple[str, str], TimeRange]] = {}
+        """By folded column name and grain, the times to which a result of `allows` is limited."""
         self._column_limits: dict[str, tuple[Limit, ...]] = {}
         self._limits: dict[int, tuple[Limit, ...] | None] = {}
 
@@ -139,12 +149,22 @@ class TimeUses:
         return self._limits[id(column)]
 
     def _needs_no_edge(self, column: exp.Column, grain: str) -> bool:
-        key = folded(column.name), grain
-        if key not in self._proofs:
-            times = era(self._scan, self._index(column.name))
+        index = self._index(column.name)
+        if self._is_split_between(column, grain) or self._is_proven(
+            column, grain, era(self._scan, index)
+        ):
+            return True
+        times = typical_era(self._scan.route, index)
+        if times is None or not self._is_proven(column, grain, times):
+            return False
+        self.proven[folded(column.name), grain] = times
+        return True
+
+    def _is_proven(self, column: exp.Column, grain: str, times: TimeRange | None) -> bool:
+        if (key := (folded(column.name), grain, times)) not in self._proofs:
             is_column = partial(self._is_column, column.name)
             self._proofs[key] = BucketProof(grain, self._names, is_column, times)
-        return self._is_split_between(column, grain) or self._proofs[key].covers(column)
+        return self._proofs[key].covers(column)
 
     def _is_split_between(self, column: exp.Column, grain: str) -> bool:
         """Return whether `column` is in `ts >= x` or `ts < x`, and `x` starts a bucket."""
@@ -179,20 +199,29 @@ class Period:
         """Evaluate the `limits` of the column number `column`, given the statement's literals."""
         self._scan, self._values = scan, values
         self._name, self._type = scan.route.columns[column].name, scan.route.columns[column].type
-        self._bounds = bounds_of(scan.route, column)
-        kind = kind_of(Type.of(self._type))
+        self._bounds = bounds_of(split_by(scan.route, column), column)
+        """At the index of each shard, the bounds of its typical times."""
+        self._has_nanoseconds = self._type == TIMESTAMP_NS.name
+        # Microseconds suffice, because a rollup keeps the exact times of a bucket's last one.
+        self._limit_type = TIMESTAMP.name if self._has_nanoseconds else self._type
+        kind = kind_of(Type.of(self._limit_type))
         self._ends = [(limit, _first_beyond(kind, limit, values)) for limit in limits]
-        self._cuts = {"": _UNCUT}
-        self.share: Final = self._share()
+        self._cuts: dict[tuple[str, TimeRange | None], Cut] = {("", None): _UNCUT}
+        start, end = -math.inf, math.inf
+        for limit, at in self._ends:
+            if at is not None and limit.is_lower is not None:
+                start, end = (max(start, at), end) if limit.is_lower else (start, min(end, at))
+        self._start, self._end = start, end
+        self.share: Final = self._share(start, end)
         """The estimated fraction of the scanned shards' rows that are inside the period."""
 
-    def cut(self, grain: str) -> Cut:
+    def cut(self, grain: str, proven: TimeRange | None) -> Cut:
         """Return the buckets of `grain` that the period covers only in part.
 
         If the start or the end of the period is unknown, DuckDB finds that bucket at run time. The
-        bucket's rows can then be in any shard.
+        bucket's rows can then be in any shard. The times outside `proven` count as partial buckets.
         """
-        if (known := self._cuts.get(grain)) is not None:
+        if (known := self._cuts.get((grain, proven))) is not None:
             return known
         edges: dict[str, tuple[EdgeBucket, int]] = {}
         whole_from, whole_until = -math.inf, math.inf
@@ -212,23 +241,38 @@ class Period:
                 whole_from = max(whole_from, start if first == start else end)
             elif limit.is_lower is not None:
                 whole_until = min(whole_until, start)
+        for edge, count in self._outliers(grain, proven) if proven else ():
+            edges[edge.start + edge.end] = edge, count
         found = tuple([edge for edge, _ in edges.values() if edge.shards]) if edges else ()
         rows = sum([count for _, count in edges.values()]) if found else 0
-        cut = self._cuts[grain] = Cut(found, bool(found) and whole_from >= whole_until, rows)
+        cut = self._cuts[grain, proven] = Cut(
+            found, bool(found) and whole_from >= whole_until, rows
+        )
         return cut
 
-    def _edge(self, start: int, end: int, is_lower: bool | None) -> EdgeBucket:
-        lowers, uppers = self._bounds.lowers, self._bounds.uppers
-        shards = [i for i in self._scan.shards if lowers[i] < end and uppers[i] >= start]  # type: ignore[operator]
+    def _edge(self, start: float, end: float, is_lower: bool | None) -> EdgeBucket:
+        found = whole_shards(self._scan.route, self._bounds.overlapping(start, end - 1))
+        if self._has_nanoseconds:  # Some times are not truncated; see `time_grains.bucket_start`.
+            found *= start < MAX_NANOSECOND_TIME and end > -MAX_NANOSECOND_TIME
+            is_lower = None if is_lower else is_lower
+        shards = [index for index in self._scan.shards if found >> index & 1]
         return EdgeBucket(self._name, _literal(start), _literal(end), tuple(shards), is_lower)
+
+    def _outliers(self, grain: str, proven: TimeRange) -> Iterator[tuple[EdgeBucket, int]]:
+        """Yield an edge and its estimated rows for each end at which the period leaves `proven`."""
+        first, last = (bucket_start(at, grain) for at in proven)
+        for start, end in (-math.inf, first), (last, math.inf):
+            if self._start < end and start < self._end:
+                share = self._share(max(start, self._start), min(end, self._end))
+                yield self._edge(start, end, None), round(share * (self._scan.rows or 0))
 
     def _computed_edge(self, limit: Limit, grain: str) -> EdgeBucket:
         """Return the bucket that contains `limit`, with bounds that DuckDB computes."""
         value, *partner = (operand.sql.fill(self._values) for operand in limit.operands)
-        kind = self._type
+        kind = self._limit_type
         if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
             value = f"coalesce({value}, CAST(NULL AS {kind}), {partner[0]})"
-        start, end = bucket_bounds(grain, f"CAST({value} AS {kind})", kind)
+        start, end = bucket_bounds(grain, f"CAST({value} AS {kind})", self._type)
         return EdgeBucket(self._name, start, end, self._scan.shards, None)
 
     def _rows_in(self, edge: EdgeBucket, grain: str) -> int:
@@ -242,11 +286,7 @@ class Period:
             rows += (self._scan.route.shards[index].rows or 0) * length // max(span, length)
         return rows
 
-    def _share(self) -> float:
-        start, end = -math.inf, math.inf
-        for limit, at in self._ends:
-            if at is not None and limit.is_lower is not None:
-                start, end = (max(start, at), end) if limit.is_lower else (start, min(end, at))
+    def _share(self, start: float, end: float) -> float:
         lowers, uppers = self._bounds.lowers, self._bounds.uppers
         selected, total, shards = 0.0, 0, self._scan.route.shards
         for index in self._scan.shards:
@@ -336,7 +376,20 @@ def era(scan: Scan, column: int) -> TimeRange | None:
     that has not been pruned yet counts as reading all shards.
     """
     times = value_range(scan.route, column, scan.shards or range(len(scan.route.shards)))
-    return times and (times[0] // ERA * ERA, (times[1] // ERA + 1) * ERA)
+    return times and _rounded(times)
+
+
+def typical_era(route: DatasetRoute, column: int) -> TimeRange | None:
+    """Return the same as `era` for all shards, but without outliers and irregular years."""
+    if (times := typical_range(route, column)) is None:
+        return None
+    first, last = _rounded(times)
+    first, last = max(first, _REGULAR_TIMES[0]), min(last, _REGULAR_TIMES[1])
+    return (first, last) if first < last else None
+
+
+def _rounded(times: TimeRange) -> TimeRange:
+    return times[0] // ERA * ERA, (times[1] // ERA + 1) * ERA
 
 
 def _bucket(at: int, grain: str) -> tuple[int, int]:
@@ -345,5 +398,7 @@ def _bucket(at: int, grain: str) -> tuple[int, int]:
     return start, bucket_start(start + GRAIN_SECONDS[grain] * SECOND, grain)
 
 
-def _literal(at: int) -> str:
+def _literal(at: float) -> str:
+    if math.isinf(at):
+        return "'infinity'" if at > 0 else "'-infinity'"
     return f"'{(_EPOCH + dt.timedelta(microseconds=at)).isoformat(' ')}'"

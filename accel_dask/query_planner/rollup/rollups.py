@@ -23,8 +23,9 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.plan import Miss, PlanContext
+from accel_dask.query_planner.rollup.grains import TimeRange
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
-from accel_dask.query_planner.rollup.periods import Limit, Period, era
+from accel_dask.query_planner.rollup.periods import Cut, Limit, Period, era
 from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, rollups_of
 from accel_dask.sql.bind.scans import Edges, Scan
 from accel_dask.sql.bind.scopes import Names
@@ -59,6 +60,11 @@ class _Bucketed(NamedTuple):
     limits: tuple[Limit, ...]
     is_first: bool
     """Whether the rollup is sorted by this dimension, so that DuckDB skips other periods."""
+    proven: TimeRange | None
+    """The times to which the match is limited, if it does not hold for the column's outliers."""
+
+    def cut(self, periods: Mapping[int, Period]) -> Cut:
+        return periods[self.column].cut(self.dimension.grain, self.proven)
 
 
 class _Match(NamedTuple):
@@ -134,7 +140,7 @@ class RollupChooser:
                 continue  # joining two rollups would combine rows that do not match
             rollups = scan.route.derive(rollups_of)
             times = rollups.time_columns
-            key = (number, times, *map(era, repeat(scan), times)), rollups.keys
+            key = (number, times, rollups.eras, *map(era, repeat(scan), times)), rollups.keys
             match = partial(self._match, select, scan, key[0])
             matches = self._matches.compute(key, compile_lock, match)
             columns = filtered.get(number, ())
@@ -187,7 +193,13 @@ class RollupChooser:
             return Miss(str(reason), files.table.name, reason.closeness)
         columns = [column.name for column in scan.route.columns]
         times = tuple(
-            _Bucketed(columns.index(column.name), one, match.times.limits(column.name), not number)
+            _Bucketed(
+                columns.index(column.name),
+                one,
+                match.times.limits(column.name),
+                not number,
+                match.times.proven.get((folded(column.name), one.grain)),
+            )
             for number, (one, column) in enumerate(files.table.dimensions)
             if one.grain or (not number and column.type == "DATE" and column.name in columns)
         )
@@ -265,7 +277,7 @@ def _preferred(usable: list[_Usable]) -> _Usable:
 def _edges(
     scan: Scan, files: RollupFiles, match: _Match, periods: Mapping[int, Period]
 ) -> Edges | None:
-    buckets = [b for t in match.times for b in periods[t.column].cut(t.dimension.grain).edges]
+    buckets = [bucket for time in match.times for bucket in time.cut(periods).edges]
     shards = frozenset([index for bucket in buckets for index in bucket.shards])
     return Edges(scan.route, tuple(buckets), files.row_sql, shards) if buckets else None
 
@@ -281,7 +293,7 @@ def _cost(
     edges = edge_rows = 0
     share = 1.0
     for time in match.times:
-        cut = periods[time.column].cut(time.dimension.grain)
+        cut = time.cut(periods)
         if cut.is_short:
             return _partial(f"the query's time range contains no whole bucket of {time.dimension}")
         edges, edge_rows = edges + len(cut.edges), edge_rows + cut.rows

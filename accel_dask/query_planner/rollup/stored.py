@@ -15,6 +15,8 @@ from accel_dask.model.rollup_workload import AUTOMATIC_PREFIX
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.rollups import rollup_shard_id
+from accel_dask.query_planner.rollup.grains import TimeRange
+from accel_dask.query_planner.rollup.periods import typical_era
 from accel_dask.sql.constants import instant
 from accel_dask.sql.types import BOOLEAN
 
@@ -59,6 +61,8 @@ class Rollups(NamedTuple):
     keys: tuple[str, ...]
     time_columns: tuple[int, ...]
     """The indexes of the dataset's columns that some rollup truncates to a time grain."""
+    eras: tuple[TimeRange | None, ...]
+    """The `typical_era` of each of `time_columns`."""
     inputs: frozenset[str]
     """The names of the columns from which some rollup computes a dimension."""
     times: frozenset[int]
@@ -75,7 +79,8 @@ def rollups_of(route: DatasetRoute) -> Rollups:
     nodes += filter(None, (found.argument for one in files for found, _ in one.table.measures))
     strings = (one.value[1:-1] for node in nodes for one in node.walk() if one.operator == "STRING")
     times = frozenset(filter(None, (instant(text, has_zone=True) for text in strings)))
-    return Rollups(files, tuple(one.key for one in files), columns, inputs, times)
+    eras = tuple(typical_era(route, column) for column in columns)
+    return Rollups(files, tuple(one.key for one in files), columns, eras, inputs, times)
 
 
 def is_period(node: Expression) -> bool:

@@ -21,7 +21,7 @@ from accel_dask.model.rollup_workload import RollupRequirement
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.query_planner.plan import Miss, QueryPlan
-from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.query_planner.prune.outliers import typical_range
 from accel_dask.query_planner.rollup.stored import rollups_of
 from accel_dask.sql.constants import SECOND
 from accel_dask.sql.types import Type
@@ -85,7 +85,7 @@ def estimated_share(route: DatasetRoute, required: RollupRequirement) -> float:
             continue
         known = route.distinct_values[index] if route.distinct_values else 0
         if grain := grains[column.name]:
-            first, last = value_range(route, index, [sizes.index(rows)]) or (0, 0)
+            first, last = typical_range(route, index, [sizes.index(rows)]) or (0, 0)
             count = min(known or rows, (last - first) / SECOND / GRAIN_SECONDS[grain] + 1)
         else:
             count = known or (rows if is_timestamp(column) else 1)

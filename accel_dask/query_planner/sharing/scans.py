@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
 from accel_dask.query_planner.distribute.templates import Run
 from accel_dask.query_planner.plan import Fragment
-from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.query_planner.prune.outliers import typical_range
 from accel_dask.query_planner.sharing.tiles import KeyColumn, Tile
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.constants import SECOND
@@ -89,7 +89,7 @@ def _distinct_values(scan: Scan, name: str, grain: str) -> float:
         return math.inf
     known = route.distinct_values[index] if route.distinct_values else 0
     count = known or (3 if route.columns[index].type == "BOOLEAN" else math.inf)
-    times = value_range(route, index, [_largest_shard(scan)]) if grain else None
+    times = typical_range(route, index, [_largest_shard(scan)]) if grain else None
     return min(count, (times[1] - times[0]) / SECOND / GRAIN_SECONDS[grain] + 1) if times else count
 
 

@@ -37,7 +37,7 @@ from accel_dask.query_planner.distribute.ties import tie_breakers
 from accel_dask.query_planner.distribute.two_phase import KEY, TwoPhaseAggregation
 from accel_dask.query_planner.plan import Assignment, PlanContext
 from accel_dask.query_planner.rollup.grains import BucketProof
-from accel_dask.query_planner.rollup.periods import era
+from accel_dask.query_planner.rollup.periods import typical_era
 from accel_dask.sql.bind.columns import UsedColumns
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -352,6 +352,6 @@ def _key_columns(
         def is_column(other: exp.Column, node: exp.Column = node) -> bool:
             return scope.resolve(other) == scope.resolve(node)
 
-        times = era(dataset, known.index(column.name)) if grains else None
+        times = typical_era(dataset.route, known.index(column.name)) if grains else None
         constant = (g for g in grains[::-1] if BucketProof(g, names, is_column, times).covers(node))
         yield KeyColumn(table, column.name, next(constant, ""))

@@ -7,17 +7,19 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence, Set
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import attribute_of
-from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.epoch import Epoch, ShardSummary
 from accel_dask.model.datasets.measures.bitmaps import bits_of, parse_bitmap
+from accel_dask.model.datasets.outliers import Span, typical_times
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
-from accel_dask.model.datasets.snapshot import Column, ColumnStats
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
 from accel_dask.model.rollup_workload import RollupRequirement, serves_all
 from accel_dask.model.serving.replica import Replica
@@ -49,7 +51,7 @@ class ShardProfile:
     distinct: Mapping[str, int]
     """Maps each column and expression to its number of distinct values, if that number is known."""
     seconds: Mapping[str, float]
-    """For each time column, the time between its earliest and its latest value."""
+    """For each time column, the time between its first and its last typical value."""
 
     def values(self, dimension: Dimension) -> float:
         """Return the number of distinct values of `dimension` in the shard."""
@@ -89,8 +91,8 @@ class Sizes:
             profiles: The statistics of a sample of the dataset's shards.
             measured: For each built rollup, its dimensions and its actual row count as a fraction
                 of the dataset's row count.
-            spans: For each time column, the seconds between its earliest and its latest value in
-                the whole dataset.
+            spans: For each time column, the seconds between its first and its last typical value
+                in the whole dataset.
         """
         self.columns: Final = tuple(columns)
         self.rows: Final = rows
@@ -210,7 +212,7 @@ def sizes_of(view: ClusterView, epoch: Epoch) -> Sizes:
         sum(shard.rows or 0 for shard in epoch.shards),
         len(epoch.shards),
         [_profile(replica, epoch.columns) for replica in sample],
-        spans=_spans((stats for shard in epoch.shards for stats in shard.stats), epoch.columns),
+        spans=_spans(epoch.shards, epoch.columns),
         tables=dimension_tables_of(view, epoch),
     )
 
@@ -229,18 +231,22 @@ def _profile(replica: Replica, columns: Sequence[Column]) -> ShardProfile:
             distinct[stats.name] = 1
         elif stats.null_count and stats.name in distinct:
             distinct[stats.name] += 1
-    return ShardProfile(replica.rows, distinct, _spans(replica.stats, columns))
+    return ShardProfile(replica.rows, distinct, _spans([replica], columns))
 
 
-def _spans(statistics: Iterable[ColumnStats], columns: Sequence[Column]) -> dict[str, float]:
-    """Return the seconds between the lowest and the highest bound of each time column."""
+def _spans(shards: Iterable[ShardSummary | Replica], columns: Sequence[Column]) -> dict[str, float]:
+    """Return the seconds between the first and the last typical time of each time column."""
     times = {column.name for column in columns if is_time(column)}
-    bounds: dict[str, list[datetime]] = {}
-    for stats in statistics:
-        if stats.name in times and stats.lower and stats.upper:
-            try:
-                both = [datetime.fromisoformat(bound) for bound in (stats.lower, stats.upper)]
-            except ValueError:
-                continue  # A bound is infinite or outside the years 1 to 9999.
-            bounds.setdefault(stats.name, []).extend(one.replace(tzinfo=None) for one in both)
-    return {name: (max(own) - min(own)).total_seconds() for name, own in bounds.items()}
+    spans: dict[str, list[Span]] = {}
+    for shard in shards:
+        for stats in (one for one in shard.stats if one.name in times):
+            bounds = stats.outliers or stats
+            with suppress(ValueError):  # A bound is unknown, or outside the years 1 to 9999.
+                first, last = (_microseconds(one or "") for one in (bounds.lower, bounds.upper))
+                spans.setdefault(stats.name, []).append(Span(first, last, shard.rows or 1))
+    typical = {name: typical_times(own) for name, own in spans.items()}
+    return {name: (last - first) / 1e6 for name, (first, last) in typical.items()}
+
+
+def _microseconds(bound: str) -> int:
+    return round(datetime.fromisoformat(bound).replace(tzinfo=UTC).timestamp() * 1e6)

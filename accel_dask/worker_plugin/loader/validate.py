@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import duckdb
@@ -21,6 +22,7 @@ from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.readers.measuring import column_values, measure
 from accel_dask.sql.types import Type
 from accel_dask.worker_plugin.loader.calendars import period_bounds
+from accel_dask.worker_plugin.loader.outliers import with_outliers
 from accel_dask.worker_plugin.loader.sampling import sampled_statistics
 
 _MAX_FIELDS: Final = 32
@@ -50,7 +52,7 @@ class Loaded:
 def validate(
     connection: duckdb.DuckDBPyConnection, task: LoadTask, expected_rows: int | None
 ) -> Loaded:
-    """Validate `main.data` against `task` and compute its statistics in a single pass.
+    """Validate `main.data` against `task` and compute its statistics.
 
     Args:
         expected_rows: The expected number of rows, or None if it is not known.
@@ -78,7 +80,7 @@ def validate(
     return Loaded(
         rows=rows,
         row_checksum=row_checksum(*hashes),
-        stats=short[: len(task.columns)],
+        stats=tuple(map(partial(with_outliers, connection), task.columns, short)),
         fields=short[len(task.columns) :],
         periods=period_bounds(connection, task.columns, stats, rows),
         distinct_values=distinct,

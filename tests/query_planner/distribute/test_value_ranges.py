@@ -190,11 +190,12 @@ def test_other_calendar_functions_are_unchanged(site: Site, sql: str) -> None:
     assert ADDITION not in _checked(site, f"{sql} ORDER BY ALL")
 
 
-@pytest.mark.parametrize("limit", ["infinity", "-infinity"])
-def test_infinite_times_are_not_read_as_numbers(limit: str) -> None:
+@pytest.mark.parametrize("limit", ["infinity", "-infinity", "0001-01-01", "9999-12-31 23:59:59"])
+def test_calendar_functions_of_extreme_times(limit: str) -> None:
     rows = f"SELECT k, g, if(k = 9, '{limit}', ts) AS ts FROM ({EVENTS})"
     with cut_site(rows, rows=ROWS) as site:
-        _checked(site, "SELECT ts::DATE::VARCHAR AS d FROM events ORDER BY k")
+        sql = "SELECT ts::DATE::VARCHAR AS d, year(ts - INTERVAL 1 DAY) AS y FROM events ORDER BY k"
+        assert (ADDITION in _checked(site, sql)) is limit.startswith("9999")
 
 
 @pytest.mark.parametrize(

@@ -346,8 +346,9 @@ def test_cached_match_is_not_reused_for_shards_of_another_era(grains: SpreadWorl
     world = _with_route(grains, shards=(replace(shards[0], stats=stats), *shards[1:]))
     form = "SELECT epoch_us(ts) // 3600000000 AS k, count(*) AS n FROM events WHERE ts >= '{}' GROUP BY 1"
     cache = StatementCache()
-    for day, rollup in ("2025-04-02", "r3"), ("1950-01-01", ""), ("2025-04-03", "r3"):
-        assert plan_query(form.format(day), world.context, cache).datasets[0].rollup == rollup
+    for day, has_edge in ("2025-04-02", False), ("1950-01-01", True), ("2025-04-03", False):
+        plan = plan_query(form.format(day), world.context, cache)
+        assert (plan.datasets[0].rollup, "partial" in plan.rollups[0]) == ("r3", has_edge)
 
 
 @pytest.mark.parametrize("grain", GRAINS)
@@ -481,7 +482,7 @@ def test_bucket_depends_on_the_range_of_the_data(
     sql = f"SELECT {key} AS k, count(*) AS n FROM events GROUP BY 1"
     assert grains.plan(sql).datasets[0].rollup in {"r2", "r3"}
     wider = _with_range(grains, lower, upper)
-    assert wider.plan(sql).datasets[0].rollup == ("r0" if "St_Johns" in key else "")
+    assert _rollup_without_edges(wider.plan(sql)) == ("r0" if "St_Johns" in key else "")
 
 
 @pytest.mark.parametrize(
@@ -493,7 +494,13 @@ def test_remainder_before_1970_needs_a_positive_dividend(
 ) -> None:
     dividend = remainder.format(r="epoch_us(tz) % 3600000000", n="3600000000")
     sql = f"SELECT epoch_us(tz) - {dividend} % 3600000000 AS k, count(*) FROM events GROUP BY 1"
-    assert _with_range(grains, "1969-01-01", "2026-01-01").plan(sql).datasets[0].rollup == rollup
+    assert (
+        _rollup_without_edges(_with_range(grains, "1969-01-01", "2026-01-01").plan(sql)) == rollup
+    )
+
+
+def _rollup_without_edges(plan: QueryPlan) -> str:
+    return "" if "partial" in plan.rollups[0] else plan.datasets[0].rollup
 
 
 def _with_range(world: SpreadWorld, lower: str | None, upper: str | None) -> SpreadWorld:

@@ -33,6 +33,7 @@ from accel_dask.sql.frontends.postgres.translate.values import (
 )
 from accel_dask.sql.frontends.postgres.types import PgType
 from accel_dask.sql.time_zones import time_zone
+from accel_dask.sql.types import TIMESTAMP_NS
 
 _PROMOTIONS: Final = (
     (*types.INTEGERS, types.NUMERIC, types.INEXACT, types.FLOAT4, types.FLOAT8),
@@ -163,6 +164,8 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
     values = [
         value if value.type in compatible else convert(context, value, kind) for value in values
     ]
+    if any(value.type.engine == TIMESTAMP_NS.name for value in values):
+        values = _beside_nanoseconds(values)
     # Write timestamptz constants as plain timestamps, because the planner cannot evaluate a
     # timestamptz. The values do not change, because DuckDB runs in UTC.
     return [
@@ -171,6 +174,21 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
         else value.bare
         for value in with_untyped_nulls(values)
     ]
+
+
+def _beside_nanoseconds(times: Sequence[Value]) -> list[Value]:
+    """Add the casts with which DuckDB can compare `times`, of which one is a TIMESTAMP_NS.
+
+    That type cannot be compared with a TIMESTAMPTZ, and covers only the years 1677 to 2262.
+    """
+    centuries = "17", "18", "19", "20", "21"
+    is_exact = all(
+        not one.text or one.text.startswith(centuries)
+        if one.is_constant
+        else one.type != types.TIMESTAMPTZ
+        for one in times
+    )
+    return [x if is_exact or x.is_constant else _duckdb_cast(x, types.TIMESTAMP) for x in times]
 
 
 def same_scale(context: Context, values: Sequence[Value]) -> list[Value]:
