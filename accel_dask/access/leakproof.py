@@ -51,6 +51,7 @@ from accel_dask.sql.types import (
     MAX_DIGITS,
     NATIVE_TIMES,
     TIMESTAMP,
+    TIMESTAMP_NS,
     TIMESTAMPTZ,
     UNKNOWN,
     VARCHAR,
@@ -89,9 +90,8 @@ _COMPARISONS: Final = (
 )  # fmt: skip
 _MATCHES: Final = (exp.Like, exp.ILike, exp.StartsWith, exp.EndsWith, exp.Contains)
 _ALWAYS_ALLOWED: Final = LEAVES | {exp.Alias, exp.Paren, exp.Cast, exp.DataType, exp.Ordered}
-_NANOSECONDS: Final = Type.of("TIMESTAMP_NS")
 _TIMES: Final = frozenset([*NATIVE_TIMES, Type.of("TIMESTAMP_S"), Type.of("TIMESTAMP_MS")])
-_ALL_TIMES: Final = _TIMES | {_NANOSECONDS}
+_ALL_TIMES: Final = _TIMES | {TIMESTAMP_NS}
 _NUMBER: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,18}))?")
 _ISO: Final = re.compile(
     r"\d{4}-\d\d-\d\d"
@@ -299,6 +299,10 @@ class Conditions:
         """Return whether `column` can be computed for any row without failing."""
         return bool(self._type(column))
 
+    def is_infallible(self, value: exp.Expr) -> bool:
+        """Return whether `value`, which can also be constant, never fails."""
+        return bool(self._type(value) or self._constant(value))
+
     def _is_safe_predicate(self, node: exp.Expr) -> bool:
         if isinstance(node, exp.Escape) and _has_valid_escapes(node):
             node = node.this
@@ -353,7 +357,7 @@ class Conditions:
             case "text" | "iso" if kind.kind in {Kind.TEXT, Kind.ENUM}:
                 return kind == VARCHAR or self._trusts_constants
             case _:
-                limit = _NANOSECOND_MARGIN_DAYS if kind == _NANOSECONDS else _MAX_DAYS
+                limit = _NANOSECOND_MARGIN_DAYS if kind == TIMESTAMP_NS else _MAX_DAYS
                 return is_time and constant.kind != "text" and constant.days <= limit
 
     # Values that depend on rows
@@ -618,7 +622,7 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
         case (exp.Collate() | exp.Encode(), _) | (exp.StrPosition(), [_, exp.Literal()]):
             return node.this, [VARCHAR]
         case exp.Extract(), [exp.Var() | exp.Literal() as part, time] if _is_part(part):
-            return time, [*NATIVE_TIMES, _NANOSECONDS]
+            return time, [*NATIVE_TIMES, TIMESTAMP_NS]
         case exp.DateTrunc() | exp.TimestampTrunc(), _ if len(arguments) == 2:
             return (node.this, _ALL_TIMES) if node.text("unit").lower() in _TRUNCATIONS else None
         case _, [part, time] if name in {"date_part", "datepart"}:

@@ -28,6 +28,7 @@ from sqlglot import exp
 
 from accel_dask.access import holes
 from accel_dask.access.guards import Guard, guard_of
+from accel_dask.access.join_inputs import JoinInputs
 from accel_dask.access.leakproof import Assumption, Conditions, Constant
 from accel_dask.access.merging import Table, merge
 from accel_dask.access.relations import Relation, column_value, names_of
@@ -205,7 +206,11 @@ class _Rewriter:
         has_barrier, is_merged, barriers = guard is not None, True, set[int]()
         for table in self._tables:
             needs_barrier = table.relation.hides_rows and guard is None
-            if needs_barrier and self._has_safe_aggregates(table.relation):
+            if (
+                needs_barrier
+                and self._has_safe_aggregates(table.relation)
+                and self._has_safe_joins(table)
+            ):
                 end = None if is_leakproof else self._end_of_leakproof_subquery(table)
                 needs_barrier = not is_leakproof and end is None
                 barriers.update(filter(None, [end]))
@@ -285,6 +290,12 @@ class _Rewriter:
         reads_datasets = all(id(one) in self._names.scans for one in select.find_all(exp.Table))
         is_closed = reads_datasets and self._names.is_closed(select)
         return span[1] if is_closed and self._conditions.are_all_leakproof(select) else None
+
+    def _has_safe_joins(self, table: Table) -> bool:
+        """Return whether the statement's joins are safe to run on hidden rows of `table`."""
+        # A policy that a guard could repeat is a plain filter, which runs before any join.
+        is_filter = table.relation.guard_base is not None
+        return is_filter or JoinInputs(self._names, self._conditions).cannot_fail(table.select)
 
     def _has_safe_aggregates(self, relation: Relation) -> bool:
         """Return whether the statement's aggregates are safe to run on hidden rows of `relation`.

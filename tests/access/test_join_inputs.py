@@ -1,0 +1,103 @@
+"""Tests that a hidden row cannot decide through a join whether a statement fails."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from planner_spread_world import ACME
+from planning_gateway import PlanningGateway, planning_gateway
+
+from accel_dask.model.access.roles import Grant, Role, SqlView, TenantAccess
+from accel_dask.model.principal import Principal
+from accel_dask.query_planner.pipeline import explain
+from accel_dask.query_planner.plan import QueryPlan
+
+TABLES = {
+    "t": (
+        """SELECT i AS id, (i % 3 + 1)::INTEGER AS team, ['a', 'z', 'm', 'b'][i % 4 + 1] AS code,
+            TIMESTAMP '2024-03-01' + to_minutes(i * 20) AS ts, ts::DATE AS day
+        FROM range(3000) r(i)""",
+        "0",
+    ),
+    "members": ("FROM (VALUES ('x', 1), ('y', 3), ('q', 2), ('x', 7), ('x', 0)) m(login, k)", "0"),
+}
+"""Team 1 is visible, so the row 1501 of March 21 is hidden."""
+GRANTS = {
+    "filter": Grant(table="t", where="team = 1"),
+    "subquery": Grant(table="t", where="team IN (SELECT k FROM members WHERE login = 'x')"),
+    "nested view": Grant(table="w"),
+    "view": Grant(table="v", where="login = 'x'"),
+}
+ACCESS = TenantAccess.of(
+    [Role(tenant=ACME, name=n, grants=(one, Grant(table="members"))) for n, one in GRANTS.items()],
+    [
+        SqlView(tenant=ACME, name="v", sql="SELECT t.*, login FROM t JOIN members ON team = k"),
+        SqlView(tenant=ACME, name="w", sql="FROM (FROM v WHERE login = 'x') s"),
+    ],
+)
+JOIN = "{} JOIN (SELECT DATE '2024-03-21' AS d, "
+FAILS_LATE = "if(i + j = 2, 'x', '1')::INTEGER AS x FROM range(2) a(i), range(2) b(j)"
+
+
+@pytest.fixture(scope="module")
+def gateway() -> Iterator[PlanningGateway]:
+    with planning_gateway(1, {}, ACCESS, tables=TABLES, replicated={"members"}) as started:
+        yield started
+
+
+def _plan(gateway: PlanningGateway, role: str, sql: str) -> QueryPlan:
+    user = Principal(user="ann", tenant=ACME, roles=(role,))
+    return gateway.plan(sql.format(GRANTS[role].table), user=user)
+
+
+@pytest.mark.parametrize("role", GRANTS)
+@pytest.mark.parametrize(
+    ("rest", "rows"),
+    [
+        ("max(2147483647) AS x) p ON day = d WHERE id <> 1501 OR x + x > 1", 24),
+        (f"{FAILS_LATE}) p ON day = d WHERE id = 1501 AND code = 'z'", 0),
+    ],
+)
+def test_hidden_row_causes_no_error(
+    gateway: PlanningGateway, role: str, rest: str, rows: int
+) -> None:
+    plan = _plan(gateway, role, f"SELECT x FROM {JOIN}{rest}")
+    assert len(gateway.world.relation(plan).to_arrow_table()) == rows
+
+
+MAY_FAIL = [
+    "SELECT max((SELECT 1 FROM members)) AS x FROM {}",
+    "SELECT (SELECT k FROM members) AS x, count(*) FROM {} GROUP BY 1",
+    "FROM {} JOIN failing ON team = k",
+    "FROM failing JOIN {} ON team = k",
+    "FROM (FROM {}) JOIN (FROM failing) ON team = k",
+    "FROM ({} JOIN failing ON team = k) j",
+    "FROM (SELECT team, max(id) OVER () AS w FROM {}) JOIN failing ON team = k",
+    "FROM {}, (SELECT * REPLACE (login::INTEGER AS login) FROM members) m",
+    "FROM {}, (FROM members ORDER BY login::INTEGER LIMIT 2) m",
+    "FROM {}, (VALUES (1), ('x'::INTEGER)) m(x)",
+    "FROM {} WHERE team IN (SELECT k FROM members GROUP BY k HAVING max(login)::INTEGER > 0)",
+    "SELECT (SELECT k FROM members) AS k FROM {}",
+    "SELECT count(*) FROM {} JOIN filtered ON team = k",
+]
+SAFE = [
+    "SELECT sum(id) / (SELECT sum(id) FROM {0}) AS share FROM {0}",
+    "SELECT code::INTEGER FROM {} JOIN members ON team = k",
+    "FROM (SELECT id * 2 AS x FROM {} JOIN members ON team = k)",
+    "FROM {} WHERE team IN (SELECT k FROM members WHERE login = 'y')",
+    "FROM {}, (SELECT current_date - 7 AS since) p WHERE day > since",
+    "FROM (SELECT team, count(*) AS n FROM {} GROUP BY 1) JOIN failing ON team = k",
+]
+
+
+@pytest.mark.parametrize("role", GRANTS)
+@pytest.mark.parametrize("sql", [*MAY_FAIL, *SAFE])
+def test_barrier_is_used_if_hidden_rows_can_meet_a_failing_input(
+    gateway: PlanningGateway, role: str, sql: str
+) -> None:
+    ctes = "failing AS (SELECT k, login::INTEGER AS x FROM members)"
+    if "filtered" in sql:
+        ctes += ", filtered AS (FROM members WHERE k IN (SELECT k FROM failing))"
+    has_barrier = "OFFSET 0" in explain(_plan(gateway, role, f"WITH {ctes} {sql}"))
+    assert has_barrier is (sql in MAY_FAIL and role != "filter")
