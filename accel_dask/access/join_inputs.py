@@ -39,6 +39,7 @@ class JoinInputs:
             first = parent.args["from_"].this if parent.args.get("from_") else parent
             return self._is_safe_source(first) and self._is_safe_source(node.this)
         is_operand = not isinstance(parent, exp.Query | exp.CTE | exp.From | exp.Join)
+        is_operand |= isinstance(parent, exp.Select)  # a result column without an alias
         if not (isinstance(node, exp.Query | exp.Values) and is_operand) or _follows_groups(node):
             return True
         if isinstance(parent, exp.Exists) or node.arg_key == "query":

@@ -79,6 +79,7 @@ MAY_FAIL = [
     "FROM {}, (VALUES (1), ('x'::INTEGER)) m(x)",
     "FROM {} WHERE team IN (SELECT k FROM members GROUP BY k HAVING max(login)::INTEGER > 0)",
     "SELECT (SELECT k FROM members) AS k FROM {}",
+    "SELECT (SELECT k FROM members) FROM {}",
     "SELECT count(*) FROM {} JOIN filtered ON team = k",
 ]
 SAFE = [
