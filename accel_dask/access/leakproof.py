@@ -14,6 +14,7 @@ from __future__ import annotations
 import datetime as dt
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -37,7 +38,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.frontends.duckdb.parameters import is_value
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
-from accel_dask.sql.nodes import flat, has_only
+from accel_dask.sql.nodes import conjuncts_of, flat, has_only
 from accel_dask.sql.rewrites.clock import is_clock_call
 from accel_dask.sql.rewrites.inlining import body_of
 from accel_dask.sql.time_zones import zone_names
@@ -89,6 +90,11 @@ _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ,
 )  # fmt: skip
 _MATCHES: Final = (exp.Like, exp.ILike, exp.StartsWith, exp.EndsWith, exp.Contains)
+_STRICT: Final = (
+    exp.Paren, exp.Cast, exp.Neg, exp.Add, exp.Sub, exp.Mul, exp.Div, exp.IntDiv, exp.Mod, exp.Abs,
+    exp.Round, exp.Floor, exp.Ceil,
+)  # fmt: skip
+"""The operations that an optimizer can fold without an operand only if their result is NULL."""
 _ALWAYS_ALLOWED: Final = LEAVES | {exp.Alias, exp.Paren, exp.Cast, exp.DataType, exp.Ordered}
 _TIMES: Final = frozenset([*NATIVE_TIMES, Type.of("TIMESTAMP_S"), Type.of("TIMESTAMP_MS")])
 _ALL_TIMES: Final = _TIMES | {TIMESTAMP_NS}
@@ -198,7 +204,7 @@ class Conditions:
         self._parameters = parameters
         self._trusts_constants = trusts_constants
         self._times: dict[int, Constant | None] = {}
-        self._on_groups: dict[int, bool] = {}
+        self._on_groups: dict[tuple[int, bool], bool] = {}
 
     def are_all_leakproof(
         self, query: exp.Expr | None = None, except_for: exp.Expr | None = None
@@ -220,7 +226,9 @@ class Conditions:
 
     def _allows(self, node: exp.Expr) -> bool:  # noqa: PLR0911
         match node:
-            case exp.Where() | exp.Having() | exp.Qualify():
+            case exp.Having():
+                return all(map(self._is_safe_in_having, conjuncts_of(node.this)))
+            case exp.Where() | exp.Qualify():
                 return isinstance(node.parent, exp.Filter) or self.is_leakproof(node.this)
             case exp.Join():
                 on = node.args.get("on")
@@ -250,6 +258,13 @@ class Conditions:
                 return scope is not None and scope.outer is None
             case _:
                 return True
+
+    def _is_safe_in_having(self, conjunct: exp.Expr) -> bool:
+        # DuckDB moves a conjunct below the aggregation only if it reads a grouping key.
+        try:
+            return self._reads_only_groups(conjunct) or self._is_leakproof(conjunct)
+        except RecursionError:
+            return False
 
     def _may_be_outer(self, column: exp.Column) -> bool:
         """Return whether an unresolved name might refer to a column of an outer query.
@@ -293,7 +308,7 @@ class Conditions:
             return parts[0] is not node and all(map(self._is_leakproof, parts))
         if isinstance(node, exp.Paren | exp.Not):
             return self._is_leakproof(node.this)
-        return self._is_safe_predicate(node) or self._is_on_groups(node)
+        return self._is_safe_predicate(node) or self._tests_groups(node)
 
     def is_plain(self, column: exp.Column) -> bool:
         """Return whether `column` can be computed for any row without failing."""
@@ -309,7 +324,7 @@ class Conditions:
         left, right = node.args.get("this"), node.args.get("expression")
         match node:
             case exp.Is() if isinstance(right, exp.Null):
-                return bool(self._type(node.this) or self._constant(node.this))
+                return self.is_infallible(node.this)
             case exp.Is():
                 return isinstance(right, exp.Boolean) and self._is_leakproof(node.this)
             case exp.Between():
@@ -433,28 +448,51 @@ class Conditions:
         is_safe = column.copy_of and all(map(self._is_safe, column.copy_of))
         return column.type if is_safe else UNKNOWN
 
-    def _is_on_groups(self, node: exp.Expr) -> bool:
-        """Return whether `node` is computed from the results of aggregates or window functions.
+    def _tests_groups(self, node: exp.Expr) -> bool:
+        """Return whether the condition `node` cannot run before an aggregate or window function."""
+        is_test = isinstance(node, (exp.Between, exp.In, exp.Is, *_MATCHES))
+        is_comparison = isinstance(node, _COMPARISONS)
+        operands = node.iter_expressions() if is_comparison else [node.this if is_test else node]
+        # These evaluate their other operands even if one is NULL.
+        is_direct = isinstance(node, exp.Between | exp.In | exp.NullSafeEQ | exp.NullSafeNEQ)
+        is_kept = any(self._needs_groups(one, is_direct=is_direct) for one in operands)
+        return is_kept and self._reads_only_groups(node)
 
-        For example, `sum(x) + 1` qualifies, but `sum(x) + y` does not. A qualifying expression
-        always runs after the filters.
+    def _needs_groups(self, node: exp.Expr, *, is_direct: bool = False) -> bool:
+        """Return whether `node` has an aggregate or window function that no optimizer removes.
+
+        Otherwise, a constant that fails could remain, and run before the policy. Unless
+        `is_direct`, the whole of `node` might still be replaced with NULL.
         """
-        if id(node) not in self._on_groups:
-            self._on_groups[id(node)] = False  # An alias can refer to itself.
-            self._on_groups[id(node)] = self._reads_only_groups(node)
-        return self._on_groups[id(node)]
+        if isinstance(node, exp.Window) or is_aggregate(node):
+            return True
+        if isinstance(node, exp.Coalesce):
+            return self._needs_groups(node.this, is_direct=True)
+        needs = partial(self._needs_groups, is_direct=is_direct)
+        if not isinstance(node, exp.Column):
+            is_strict = isinstance(node, (exp.Paren, exp.Cast) if is_direct else _STRICT)
+            return is_strict and any(map(needs, node.iter_expressions()))
+        if (key := (id(node), is_direct)) not in self._on_groups:
+            self._on_groups[key] = False  # An alias can refer to itself.
+            sources = self._definitions(node)
+            are_kept = all(needs(one) and self._reads_only_groups(one) for one in sources)
+            self._on_groups[key] = bool(sources) and are_kept
+        return self._on_groups[key]
 
     def _reads_only_groups(self, node: exp.Expr) -> bool:
-        pending, is_found = [node], False
+        """Return whether `node` is like `sum(x) + 1`, and reads no value of a row or a key."""
+        pending, aliases, is_found = [node], set[int](), False
         while pending:
             part = pending.pop()
             if isinstance(part, exp.Window) or is_aggregate(part):
                 is_found = True
             elif isinstance(part, exp.Column):
-                sources = self._definitions(part)
-                if not sources or not all(map(self._is_on_groups, sources)):
+                items = () if self._column(part) else self._definitions(part)
+                if not (items or self._needs_groups(part)):
                     return False
-                is_found = True
+                is_found |= not items
+                pending += (item for item in items if id(item) not in aliases)
+                aliases.update(map(id, items))
             elif isinstance(part, exp.Query | exp.Dot | exp.Star | exp.Columns | exp.Lambda):
                 return False
             else:

@@ -118,6 +118,8 @@ class Relation:
     datasets: frozenset[str]
     """The datasets that `base` reads."""
     is_view: bool = False
+    can_fail: bool = False
+    """Whether the SQL of the view might raise an error."""
     grants: tuple[CompiledGrant, ...] = ()
     """The grants that limit what the user sees. Empty if the user has full access."""
     hides_rows: bool = False

@@ -294,8 +294,11 @@ class _Rewriter:
     def _has_safe_joins(self, table: Table) -> bool:
         """Return whether the statement's joins are safe to run on hidden rows of `table`."""
         # A policy that a guard could repeat is a plain filter, which runs before any join.
-        is_filter = table.relation.guard_base is not None
-        return is_filter or JoinInputs(self._names, self._conditions).cannot_fail(table.select)
+        if table.relation.guard_base is not None:
+            return True
+        others = (one for one in self._tables if one is not table)
+        fallible = {id(one.reference.node) for one in others if one.relation.can_fail}
+        return JoinInputs(self._names, self._conditions, fallible).cannot_fail(table.select)
 
     def _has_safe_aggregates(self, relation: Relation) -> bool:
         """Return whether the statement's aggregates are safe to run on hidden rows of `relation`.

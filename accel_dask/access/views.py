@@ -9,6 +9,7 @@ from sqlglot import exp
 
 from accel_dask.access.grants import Lookup
 from accel_dask.access.guards import fits_guard
+from accel_dask.access.join_inputs import JoinInputs
 from accel_dask.access.leakproof import Conditions
 from accel_dask.access.relations import (
     Relation,
@@ -82,7 +83,9 @@ def compile_view(
     )
     unmerged = Selection.of_all(Sql("({})", concatenated(sql)), columns)
     base = _selection(names, columns)
-    allows_guard = base is not None and not base.is_join and _allows_guard(names)
+    conditions = Conditions(names, lambda _: True, {}, trusts_constants=True)
+    is_infallible = conditions.are_all_leakproof() and JoinInputs(names, conditions).is_infallible()
+    allows_guard = base is not None and not base.is_join and _allows_guard(names, conditions)
     return Relation(
         id=DatasetId(view.tenant, view.name),
         columns=columns,
@@ -91,16 +94,16 @@ def compile_view(
         safe=frozenset(folded(column.name) for at, column in enumerate(columns) if at in copied),
         datasets=frozenset(read),
         is_view=True,
+        can_fail=not is_infallible,
         keywords=value_keywords(expanded),
         lists_labels=rewritten.lists_labels,
         guard_base=_selection(names, columns, guard_value) if allows_guard else None,
     )
 
 
-def _allows_guard(names: Names) -> bool:
+def _allows_guard(names: Names, conditions: Conditions) -> bool:
     """Return whether a guard can repeat the WHERE clause of a view."""
     where = names.parsed.tree.args.get("where")
-    conditions = Conditions(names, lambda _: True, {}, trusts_constants=True)
     return where is None or (fits_guard(where) and conditions.is_leakproof(where.this))
 
 
