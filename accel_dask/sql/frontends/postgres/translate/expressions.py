@@ -85,6 +85,13 @@ from accel_dask.sql.frontends.postgres.translate.values import (
 
 Subqueries = Callable[[QueryTree, Scope], Relation]
 _TESTS: Final = (*COMPARISONS, "between", "in", "is null", "is not null")
+_SEARCHES: Final = ("=", "ANY"), ("<>", "ALL")
+_SEARCHED_TYPES: Final = frozenset([types.TEXT, types.INT2, types.INT4, types.INT8])
+_IN_ARRAY: Final = (
+    "CASE WHEN list_contains({1}, {0}) THEN true WHEN len({1}) = 0 "
+    "OR (len({1}) > 0 AND {0} IS NOT NULL AND list_position({1}, NULL) IS NULL) THEN false END"
+)
+"""DuckDB's own `= ANY` is a correlated subquery, which takes ten times as long."""
 _DOUBLE_PLACES: Final = 6
 """The largest scale at which a result of `extract` can be compared as a double.
 
@@ -427,22 +434,28 @@ class Expressions:
                     f"{node.quantifier} over an array computed from a window function or count(*)",
                     "compute the array in a subquery",
                 )
-            item = Value(Sql("unnest({})", right.sql), right.type.element)
-            rows = Relation(Sql("SELECT {}", select_list([item])), (Output("", item),))
-            return composed(
-                "CASE WHEN {0} IS NOT NULL THEN {1} END",
-                types.BOOL,
-                right,
-                self._compare_with_subquery(node, left, rows),
-            )
+            return self._compare_with_array(node, left, right)
         if not right.items:
             return constant(str(node.quantifier == "ALL"), types.BOOL)
-        if (node.operator, node.quantifier) in (("=", "ANY"), ("<>", "ALL")):
+        if (node.operator, node.quantifier) in _SEARCHES:
             found = equals_any(context, left, right.items)
             return found if node.operator == "=" else operate(context, "not", [found])
         context.spend(len(left.sql) * len(right.items))
         each = [operate(context, node.operator, (left, item)) for item in right.items]
         return operate(context, "or" if node.quantifier == "ANY" else "and", each)
+
+    def _compare_with_array(self, node: Quantified, left: Value, array: Value) -> Value:
+        assert array.type.element is not None
+        context, item = self._context, Value(Sql("unnest({})", array.sql), array.type.element)
+        is_short = all(one.is_worth_repeating(200) for one in (left, array))
+        if (node.operator, node.quantifier) in _SEARCHES and is_short:
+            value, element = same_scale(context, (left, item))
+            if element.sql == item.sql and {value.type, element.type} <= _SEARCHED_TYPES:
+                found = composed(_IN_ARRAY, types.BOOL, value, array)
+                return found if node.operator == "=" else operate(context, "not", [found])
+        rows = Relation(Sql("SELECT {}", select_list([item])), (Output("", item),))
+        found = self._compare_with_subquery(node, left, rows)
+        return composed("CASE WHEN {0} IS NOT NULL THEN {1} END", types.BOOL, array, found)
 
     def _compare_with_subquery(self, node: Quantified, left: Value, rows: Relation) -> Value:
         if node.operator not in COMPARISONS:
