@@ -15,6 +15,8 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import quoted
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.prune.bounds import unix_columns
 from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import is_simple_in_filter
@@ -42,6 +44,12 @@ class Filter(NamedTuple):
     """The index of the table and the name of each column that it reads."""
     names: Names
     """The statement whose WHERE clause it is."""
+
+    def is_period(self, routes: Sequence[DatasetRoute]) -> bool:
+        """Return whether it is a range of Unix times, which belongs to the tile; see `_KINDS`."""
+        is_unix = any(name in routes[table].derive(unix_columns) for table, name in self.columns)
+        condition = self.names.parsed.tree.args["where"].this.unnest()
+        return is_unix and not isinstance(condition, exp.EQ | exp.In)
 
     def moved(self, places: Mapping[tuple[int, str], tuple[int, str]], target: Names) -> Filter:
         """Return the filter for the statement `target`, which has the columns at other `places`."""

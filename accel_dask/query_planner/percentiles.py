@@ -21,7 +21,7 @@ from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.tree import called, is_fixed_number, span_of
-from accel_dask.sql.types import DATE, DOUBLE, FLOAT, TIMESTAMP, TIMESTAMPTZ, Kind, Type
+from accel_dask.sql.types import DATE, DOUBLE, FLOAT, MAX_DIGITS, TIMESTAMP, TIMESTAMPTZ, Kind, Type
 
 _SORT_COST: Final = 4
 _SEARCH_COST: Final = 2
@@ -74,7 +74,7 @@ class Percentile(NamedTuple):
         if not self.is_continuous:
             return bool(kind.is_number and kind.name) or kind in {DATE, TIMESTAMP, TIMESTAMPTZ}
         if kind.kind is Kind.DECIMAL:
-            return bool(kind.name) and kind.precision <= _MAX_DIGITS
+            return bool(kind.name) and kind.scale < MAX_DIGITS
         return kind in {DOUBLE, FLOAT} or (
             kind.kind is Kind.INTEGER and 0 < kind.precision <= _MAX_DIGITS + 1
         )
@@ -151,11 +151,15 @@ def _interpolated(value_at: Callable[[str], str], total: str, fraction: str, kin
     at = Sql("(({} - 1) * CAST({} AS DOUBLE))", total, fraction)
     rows = [Sql("CAST({}({}) AS BIGINT) + 1", name, at) for name in ("floor", "ceil")]
     ends, result = ("p['lo']", "p['hi']"), DOUBLE if kind.kind is Kind.INTEGER else kind
-    if kind.kind is Kind.DECIMAL:
+    unit = f"{Decimal(1).scaleb(-kind.scale):f}"
+    if kind.kind is Kind.DECIMAL and kind.precision > _MAX_DIGITS:
+        low, high = (f"CAST(replace(CAST({end} AS VARCHAR), '.', '') AS HUGEINT)" for end in ends)
+        step = f"CAST(trunc(CAST({high} - {low} AS DOUBLE) * p['d']) AS HUGEINT)"
+        between = f"CAST({low} + {step} AS DECIMAL(38, 0)) * {unit}"
+    elif kind.kind is Kind.DECIMAL:
         unscaled = "CAST(CAST(CAST({} AS DECIMAL(38, {})) * {} AS BIGINT) AS DOUBLE)"
         low, high = (unscaled.format(end, kind.scale, 10**kind.scale) for end in ends)
         between = f"trunc(list_inner_product([{low}, {high} - {low}], [1, p['d']]))"
-        unit = f"{Decimal(1).scaleb(-kind.scale):f}"
         between = f"CAST(CAST({between} AS BIGINT) AS DECIMAL(19, 0)) * {unit}"
     elif kind == FLOAT:
         low, high = (f"CAST({end} AS DOUBLE)" for end in ends)

@@ -93,8 +93,8 @@ def divided(
     """
 
     def is_filter(part: Part) -> bool:
-        query, _, _ = _compiled_part(statement, context, cache, compile_lock, part)
-        return bool(query and query.filter)
+        query, routes, _ = _compiled_part(statement, context, cache, compile_lock, part)
+        return bool(query and query.filter and not query.filter.is_period(routes))
 
     whole = statement.fingerprint
     parts = cache.get(Split, _inputs(context), whole)

@@ -13,7 +13,7 @@ import operator
 import re
 from collections.abc import Callable, Container, Sequence
 from datetime import date, datetime, timedelta
-from decimal import Decimal
+from decimal import ROUND_HALF_UP, Decimal
 from functools import partial
 from itertools import compress
 from typing import Any, Final, NamedTuple, NoReturn
@@ -51,6 +51,11 @@ UNITS: Final = {
     "week": (0, 7 * DAY_MICROSECONDS), "month": (1, 0), "quarter": (3, 0), "year": (12, 0),
 }  # fmt: skip
 """The length of each unit, in months and microseconds."""
+_FROM_UNIX_TIME: Final = {
+    "to_timestamp": SECOND, "epoch_ms": 1000, "make_timestamp_ms": 1000, "make_timestamp": 1,
+    "make_timestamptz": 1,
+}  # fmt: skip
+"""The functions that convert one number to a time, each with the microseconds of its unit."""
 ORDERED_FORMATS: Final = {
     "%Y": "year", "%Y%m": "month", "%Y-%m": "month", "%Y/%m": "month", "%Y%m%d": "day",
     "%Y-%m-%d": "day", "%Y/%m/%d": "day", "%Y-%m-%d %H": "hour", "%Y-%m-%d %H:%M": "minute",
@@ -87,6 +92,9 @@ _MAX_DECIMAL_DIGITS: Final = 18
 
 With more digits, DuckDB might have to round the values to compare them.
 """
+_WIDE: Final = "wide decimal"
+_MAX_WIDE_DIGITS: Final = 27
+"""Python would round a decimal with more digits. DuckDB's DECIMAL(38, s) has room for these."""
 _DOUBLE_SLACK: Final = 1e-12
 _FLOAT_SLACK: Final = 1e-6
 
@@ -103,8 +111,8 @@ class Constant(Struct, frozen=True, order=True):
     """A constant value and its kind.
 
     `kind` is `integer`, `decimal`, `double`, `string` (an untyped literal), `text`, `boolean`,
-    `date`, `timestamp`, `timestamptz`, `interval` or `null`. Dates and timestamps are in
-    microseconds since 1970, and an interval is in microseconds plus `months`.
+    `date`, `timestamp`, `timestamptz`, `interval` or `null`. A `wide decimal` has a precision of
+    38. Times are in microseconds since 1970, and an interval is in microseconds plus `months`.
     """
 
     kind: str
@@ -285,6 +293,17 @@ def conversion_of(node: exp.Expr) -> tuple[str, exp.Expr] | None:
     return (zone.name, operand) if zone.is_string and parameter_of(zone) is None else None
 
 
+def unix_conversion_of(node: exp.Expr) -> tuple[int, exp.Expr] | None:
+    """Return the unit and the operand of a call of one of `_FROM_UNIX_TIME`, or else None."""
+    unit = _FROM_UNIX_TIME.get(called(node))
+    return (unit, operands[0]) if unit and len(operands := _operands(node)) == 1 else None
+
+
+def _operands(node: exp.Expr) -> list[exp.Expr]:
+    # sqlglot adds the argument `scale` to tell `epoch_ms` from `to_timestamp`.
+    return [part for part in node.iter_expressions() if part.arg_key != "scale"]
+
+
 def constant_of(node: exp.Expr, values: Values = ()) -> Constant | None:
     """Return the value of `node`, or None; see `evaluator`, which is faster for repeated use."""
     return evaluator(node)(values)
@@ -347,8 +366,7 @@ def _compiled_literal(node: exp.Literal, number: int | None) -> _Compiled | Cons
 
 def operation_of(node: exp.Expr) -> _Operation | None:
     """Return how to compute `node`, or None if it is not a supported operator or function."""
-    # sqlglot adds the argument `scale` to tell `epoch_ms` from `to_timestamp`.
-    operands = [part for part in node.iter_expressions() if part.arg_key != "scale"]
+    operands = _operands(node)
     function = _OPERATORS.get((type(node), len(operands))) or _FUNCTIONS.get(
         (called(node), len(operands))
     )
@@ -430,9 +448,10 @@ def _double(value: float) -> Constant:
     return Constant("double", value) if math.isfinite(value) else _unknown()
 
 
-def _decimal(value: Decimal) -> Constant:
-    digits = max(len(value.as_tuple().digits), _scale(value))
-    return Constant("decimal", value) if digits <= _MAX_DECIMAL_DIGITS else _unknown()
+def _decimal(value: Decimal, kind: str = "decimal") -> Constant:
+    digits = _MAX_WIDE_DIGITS if kind == _WIDE else _MAX_DECIMAL_DIGITS
+    fits = len(value.as_tuple().digits) <= digits and _scale(value) <= _MAX_DECIMAL_DIGITS
+    return Constant(kind, value) if fits else _unknown()
 
 
 def _scale(value: Value) -> int:
@@ -489,6 +508,10 @@ def _as_time(kind: str, value: Constant) -> Constant:
 
 
 def _as_integer(bits: int, value: Constant) -> Constant:
+    if isinstance(number := value.value, Decimal):
+        return _integer(int(number.to_integral_value(ROUND_HALF_UP)), bits)
+    if isinstance(number, float):
+        return _integer(round(number), bits)
     return _integer(int(value.value) if value.kind == "boolean" else _whole(_parsed(value)), bits)
 
 
@@ -497,10 +520,14 @@ def _as_double(value: Constant) -> Constant:
 
 
 def _as_decimal(sizes: Sequence[str], value: Constant) -> Constant:
-    """Cast a whole number to DECIMAL. `sizes` has the type's precision and scale."""
-    (precision, scale), number = map(int, sizes), _whole(_parsed(value))
-    fits = scale <= precision <= _MAX_DECIMAL_DIGITS and abs(number) < 10 ** (precision - scale)
-    return _decimal(Decimal(number * 10**scale).scaleb(-scale)) if fits else _unknown()
+    """Cast to DECIMAL without rounding. `sizes` has the type's precision and scale."""
+    precision, scale = map(int, sizes)
+    number = value.value if isinstance(value.value, Decimal) else Decimal(_whole(_parsed(value)))
+    kind = "decimal" if precision <= _MAX_DECIMAL_DIGITS else _WIDE if precision == 38 else ""
+    fits = kind and 0 <= scale <= precision and abs(number) < 10 ** (precision - scale)
+    fits = fits and (value.kind != "double" or abs(number) * 10**scale < 2**53)
+    result = number.quantize(Decimal(1).scaleb(-scale)) if fits else _unknown()
+    return _decimal(result, kind) if result == number else _unknown()
 
 
 def _as_text(value: Constant) -> Constant:
@@ -563,7 +590,8 @@ def _arithmetic(function: Callable[[Any, Any], Any], left: Constant, right: Cons
         return _integer(function(left.value, right.value), narrow if narrow < 32 else wide)
     if "double" in (left.kind, right.kind):
         return _double(function(_to_double(left), _to_double(right)))
-    return _decimal(function(Decimal(_of(_NUMBERS, left)), Decimal(_of(_NUMBERS, right))))
+    result = function(*[Decimal(_of({*_NUMBERS, _WIDE}, one)) for one in (left, right)])
+    return _decimal(result, _WIDE if _WIDE in (left.kind, right.kind) else "decimal")
 
 
 def _add(left: Constant, right: Constant) -> Constant:
@@ -708,8 +736,10 @@ def _date_trunc(unit: str, time: Constant) -> Constant:
 
 def _date_part(part: str, time: Constant) -> Constant:
     at, part = _of(TIMES, time), part.lower()
-    if part == "epoch":
-        return _double(at / SECOND) if at % SECOND == 0 else _unknown()
+    if part == "epoch":  # With a time zone, DuckDB converts the milliseconds separately.
+        rest = at % 1000 if time.kind == TIMESTAMPTZ else 0
+        is_known = at % SECOND == 0 or 0 < at < 2**53
+        return _double((at - rest) / SECOND + rest / SECOND) if is_known else _unknown()
     return _integer(_PARTS.get(part, _unknown)(datetime_of(at)))
 
 
@@ -779,6 +809,12 @@ def _time_bucket(width: Constant, time: Constant) -> Constant:
 
 def _from_unix_time(kind: str, unit: int, kinds: Container[str], count: Constant) -> Constant:
     return _time(kind, _whole(count, unit)) if count.kind in kinds else _unknown()
+
+
+def _epoch_ms(value: Constant) -> Constant:
+    if value.kind in TIMES and int(value.value) >= 0:
+        return _integer((int(value.value) + 500) // 1000)
+    return _from_unix_time(TIMESTAMP, 1000, _INTEGERS, value)
 
 
 def _to_interval(unit: str, count: Constant) -> Constant:
@@ -858,7 +894,8 @@ _FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Constant]]] = {
     ("make_timestamp", 6): partial(_make_timestamp, TIMESTAMP),
     ("make_timestamptz", 6): partial(_make_timestamp, TIMESTAMPTZ),
     ("to_timestamp", 1): partial(_from_unix_time, TIMESTAMPTZ, SECOND, _NUMBERS),
-    ("epoch_ms", 1): partial(_from_unix_time, TIMESTAMP, 1000, _INTEGERS),
+    ("epoch_ms", 1): _epoch_ms,
+    ("epoch_ns", 1): lambda time: _integer(1000 * _of(TIMES, time)),
     ("make_timestamp", 1): partial(_from_unix_time, TIMESTAMP, 1, _INTEGERS),
     ("time_bucket", 2): _time_bucket,
     ("time_bucket", 3): _unknown,
@@ -917,6 +954,8 @@ def _numbers(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range
     kinds = {constant.kind for constant in constants}
     if kinds == {"string"}:
         return _numbers_of_strings(kind, scale, constants)
+    if kind == "integer" and _compare_exactly(kinds, constants):
+        return [(one.value, one.value) for one in constants]
     if not kinds <= {"integer", "decimal", "double"}:
         return None
     is_inexact = (
@@ -926,6 +965,13 @@ def _numbers(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range
         or (kind == "decimal" and any(_scale(c.value) > scale for c in constants))
     )
     return [_number(kind, c.value, is_inexact=is_inexact) for c in constants]
+
+
+def _compare_exactly(kinds: set[str], constants: Sequence[Constant]) -> bool:
+    """Return whether no conversion changes the order of an integer and one of `constants`."""
+    return kinds <= {"integer", "decimal", _WIDE} or (
+        kinds <= {"integer", "double"} and all(abs(float(one.value)) < 2**53 for one in constants)
+    )
 
 
 def _numbers_of_strings(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:

@@ -124,6 +124,12 @@ class Type:
         return self.kind is Kind.INTEGER or self.kind is Kind.DECIMAL
 
     @property
+    def is_whole(self) -> bool:
+        """Whether this is an integer of up to 64 bits, or a DECIMAL with a scale of 0."""
+        is_decimal = self.kind is Kind.DECIMAL and bool(self.name)
+        return self.name in INTEGERS or (is_decimal and not self.scale)
+
+    @property
     def is_number(self) -> bool:
         return self.is_exact or self.kind is Kind.FLOAT or self.kind is Kind.NUMBER
 

@@ -36,6 +36,7 @@ from accel_dask.model.datasets.rollup import (
 )
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds
 from accel_dask.model.datasets.time_grains import grains_of
+from accel_dask.model.datasets.unix_times import UNIX_TYPES
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, RoutingTable
@@ -314,6 +315,7 @@ def world_of(
         declared = resolve_rollups(dataset, wanted, columns)
         shards, counts = [], []
         times = {one.name: one for one in columns if one.name in known and grains_of(one.type)}
+        times = {n: one for n, one in times.items() if is_regular or one.type not in UNIX_TYPES}
         for index, (shard, part) in enumerate(zip(tables[name].shards, parts, strict=True)):
             built = [rollup_table(dataset, one, columns) for one in declared]
             counts.append(_build(sharded, shard, built))

@@ -51,7 +51,6 @@ COLUMNS = (
     Column(name="n", type="BIGINT"),
     Column(name="m", type="DECIMAL(9,2)"),
     Column(name="x", type="DOUBLE"),
-    Column(name="wide", type="DECIMAL(30,2)"),
     Column(name="tags", type="VARCHAR[]"),
 )
 AT = [at(2024, 1, 1, 5), at(2024, 1, 1, 23, 59), at(2024, 2, 1), None]
@@ -201,6 +200,13 @@ def test_a_rollup_counts_in_the_budget(tmp_path: Path) -> None:
         built(replace(order, max_file_bytes=1000))
 
 
+@pytest.mark.parametrize("dimension", ["n", "at"], ids=["in a group", "in the total"])
+def test_sum_that_overflows_is_rejected(tmp_path: Path, dimension: str) -> None:
+    rollup = parse_rollup(f"r: {dimension}; sum(CAST(n AS DECIMAL(38, 19)) * 2)")
+    with pytest.raises(ValidationFailed, match="Rollup r cannot be built"):
+        built(order_for(tmp_path, rollup))
+
+
 def test_a_rollup_that_does_not_add_up_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -224,7 +230,6 @@ def test_a_rollup_that_does_not_add_up_is_rejected(
         ("r: date_trunc('day', s); count(*)", "grains.*: none"),
         ("r: date_trunc('hour', day); count(*)", "grains.*: week, month, quarter, year"),
         ("r: s; sum(s)", "sum\\(s\\) .*column s .* VARCHAR"),
-        ("r: s; sum(wide)", "its sums may overflow"),
         ("r: s; avg(day)", "column Day .* DATE"),
         ("r: s; min(tags)", "column tags .* VARCHAR\\[\\]"),
     ],

@@ -23,7 +23,7 @@ from accel_dask.model.datasets.measures.syntax import plain_or_quoted
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.sql.lexer.rules import QUOTED_NAME
-from accel_dask.sql.types import FLOATS, INTEGERS, Type
+from accel_dask.sql.types import FLOATS, Type
 
 MAX_SHARDS: Final = 32
 """The maximum number of shards of a dimension table. Each rollup's record lists all of them."""
@@ -93,7 +93,7 @@ def can_join(key: Column, foreign_key: Column) -> bool:
     This is not so if the comparison converts the key, as it converts both '1' and '01' to 1.
     """
     if key.type != foreign_key.type:
-        return key.type in INTEGERS and foreign_key.type in INTEGERS
+        return Type.of(key.type).is_whole and Type.of(foreign_key.type).is_whole
     return is_scalar(Type.of(key.type)) and key.type not in FLOATS
 
 

@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
+from accel_dask.model.datasets.unix_times import UNIX_TYPES, by_unit
+
 _DAY: Final = 86_400
 GRAIN_SECONDS: Final[Mapping[str, int]] = MappingProxyType(
     {
@@ -36,6 +38,7 @@ _NANOSECONDS: Final = "TIMESTAMP_NS"
 _GRAINS_OF: Final = {
     "DATE": GRAINS[len(UNIFORM_GRAINS) :],
     **dict.fromkeys(["TIMESTAMP", _NANOSECONDS, _ZONED], GRAINS),
+    **dict.fromkeys(UNIX_TYPES, UNIFORM_GRAINS),
 }
 MAX_NANOSECOND_TIME: Final = 100_000 * _DAY * 1_000_000
 """A TIMESTAMP_NS is truncated only within this many microseconds of 1970, so nothing overflows."""
@@ -70,8 +73,12 @@ def bucket_start(grain: str, column: str, kind: str) -> str:
     The result has the same type, and does not depend on the session's time zone.
 
     A TIMESTAMP_NS in the last microsecond of a bucket is not truncated, because some of DuckDB's
-    functions round it into the next bucket, and others do not.
+    functions round it into the next bucket, and others do not. An integer is truncated only if it
+    is a Unix time; see `unix_times`.
     """
+    if kind in UNIX_TYPES:
+        start = by_unit(column, lambda n: f"{column} - {column} % {GRAIN_SECONDS[grain] * n}")
+        return f"coalesce(CAST({start} AS {kind}), {column})"
     if kind == _NANOSECONDS:
         at = f"epoch_us({column})"
         start, later = (truncation(grain, f"make_timestamp({at} + {n})") for n in (0, 1))

@@ -13,6 +13,7 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.unix_times import UNIX_TYPES
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.serving.zone_hints import MAX_DAYS, ZONE, hinted_conversion
 from accel_dask.query_planner.distribute.templates import Placeholders
@@ -53,6 +54,9 @@ _MAX_DEPTH: Final = 5
 """The limit on nested calendar functions, each of which repeats the work for those inside it."""
 _TRUNCATIONS: Final = frozenset(["date_trunc", "datetrunc", "time_bucket"])
 _CALENDAR_FUNCTIONS: Final = frozenset([*_TRUNCATIONS, *EXTRACTIONS, *FIELDS, "date", "strftime"])
+_SCALING: Final = frozenset(
+    [exp.Cast, exp.Div, exp.IntDiv, exp.Literal, exp.Mul, exp.Paren, exp.Round]
+)
 _BITMAP_TYPES: Final = frozenset(["INTEGER", "BIGINT", "UINTEGER", "UBIGINT"])
 _BITMAP_BITS: Final = range(2**15, 2**24)
 """`count(DISTINCT x)` uses a bitmap only if the number of possible values is in this range.
@@ -82,7 +86,7 @@ def zone_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> l
     If one such expression cannot be edited, no expression of its kind is. Editing only some could
     make an expression in the select list differ from its copy in GROUP BY.
     """
-    has_instants = may_read(names, TIMESTAMPTZ.name.__eq__)
+    has_instants = "to_timestamp" in text.parsed.calls or may_read(names, TIMESTAMPTZ.name.__eq__)
     edits = [
         Edit(start=start, end=end, replacement=f"({placeholders.from_statistics(scan, write)})")
         for (start, end), scan, write in (_utc_calls(text, names) if has_instants else ())
@@ -145,7 +149,8 @@ def _conversions(text: SplicedText, names: Names) -> list[_Conversion]:
         span, inner = editable_span(call, text), text.span(operand)
         if not (len(sources) == len(columns) and span and inner and ZONE.fullmatch(zone)):
             return []
-        times = [source for source in sources if source[1].type in _TIME_NAMES]
+        kinds = UNIX_TYPES if any(map(_unix_column, operand.walk())) else ()
+        times = [one for one in sources if one[1].type in {*_TIME_NAMES, *kinds}]
         if times and (kind := names.type_of(operand)) in {TIMESTAMP, TIMESTAMPTZ}:
             column = _sql(columns[0]) if unparenthesized(operand) is columns[0] else ""
             found.append(_Conversion(span, inner, column, zone, kind == TIMESTAMP, *times[0]))
@@ -184,11 +189,12 @@ def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
             column, depth = _calendar_operand(column), depth + 1
             if depth > _MAX_DEPTH:
                 return []
-        if not isinstance(column, exp.Column):
+        unix = column and _unix_column(column)
+        if not isinstance(column := unix or column, exp.Column):
             continue
         if (source := _table_column(column, names)) is None:
             return []
-        if source[1].type != TIMESTAMPTZ.name:
+        if source[1].type not in (UNIX_TYPES if unix else [TIMESTAMPTZ.name]):
             continue
         # DuckDB turns a condition on `date_trunc(unit, ts)` into a range, which skips row groups.
         if called(call) in _TRUNCATIONS and _clause(call, source[0]) == "where":
@@ -199,6 +205,21 @@ def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
         elif _clause(call, source[0]) != "where":
             return []
     return found
+
+
+def _unix_column(node: exp.Expr) -> exp.Column | None:
+    """Return `n` for `to_timestamp(n)`, also if `n` is scaled. Its sign is that of the result."""
+    if called(node) != "to_timestamp" or not isinstance(node.this, exp.Expr):
+        return None
+    parts = node.this.walk(prune=lambda part: isinstance(part, exp.Column))
+    others = [part for part in parts if not _keeps_sign(part)]
+    return others[0] if len(others) == 1 and isinstance(others[0], exp.Column) else None
+
+
+def _keeps_sign(node: exp.Expr) -> bool:
+    if isinstance(node, exp.DataType):
+        return declared_type(node).is_number
+    return type(node) in _SCALING and not node.is_string
 
 
 def _calendar_operand(call: exp.Expr) -> exp.Expr | None:
@@ -221,7 +242,7 @@ def _in_utc(call: exp.Expr, text: SplicedText) -> str | None:
     outer, inner = text.span(call), text.span(operand) if operand else None
     if not (operand and outer and inner and _is_exact(call, name)):
         return None
-    value = text.cut(*inner) if isinstance(operand, exp.Column) else _in_utc(operand, text)
+    value = _in_utc(operand, text) if _returns_instant(operand) else text.cut(*inner)
     before, after = text.text[outer[0] : inner[0]], text.text[inner[1] : outer[1]]
     sql = f"{before} make_timestamp(epoch_us({value})){after}"
     return value and (f"make_timestamptz(epoch_us({sql}))" if _returns_instant(call) else sql)
@@ -250,7 +271,8 @@ def _is_exact(call: exp.Expr, name: str) -> bool:
 def _if_finite(fast: str, written: str, column: Column, scan: Scan) -> str:
     # `epoch_us` returns NULL for an infinite value, and the types number the years BC differently.
     times = _measured_range(scan, column) if _known_rows(scan) >= _MIN_ROWS else None
-    return fast if times and times[0] >= -_LAST_DAY * DAY_MICROSECONDS else written
+    earliest = 0 if column.type in UNIX_TYPES else -_LAST_DAY * DAY_MICROSECONDS
+    return fast if times and times[0] >= earliest else written
 
 
 def _table_column(column: exp.Column, names: Names) -> tuple[Scan, Column] | None:

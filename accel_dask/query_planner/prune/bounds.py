@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from datetime import MAXYEAR, MINYEAR
+from decimal import Decimal
 from functools import partial
 from typing import Final
 
 from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import ColumnStats, field_name
+from accel_dask.model.datasets.unix_times import ticks_of_column
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.buckets import key_buckets
 from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, Bound, Bounds, indexes_of
 from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
+    SECOND,
     Value,
     calendar_day,
     datetime_of,
@@ -81,11 +85,34 @@ def by_period(route: DatasetRoute) -> DatasetRoute:
 def value_range(
     route: DatasetRoute, column: int, shards: Collection[int]
 ) -> tuple[int, int] | None:
-    """Return the bounds of an integer or time column in `shards`, or None if they are unknown."""
+    """Return the bounds of whole numbers or times in `shards`, or None if they are unknown."""
     bounds = bounds_of(route, column)
     low = min(map(bounds.lowers.__getitem__, shards), default=None)
     high = max(map(bounds.uppers.__getitem__, shards), default=None)
+    if isinstance(low, Decimal) and isinstance(high, Decimal):
+        return math.floor(low), math.ceil(high)
     return (low, high) if isinstance(low, int) and isinstance(high, int) else None
+
+
+def unix_ticks(route: DatasetRoute, column: int) -> int:
+    """Return the ticks per second of a column of Unix times, and 0 for any other column."""
+    ticks: int | None = route.derived.get(key := (unix_ticks, column))
+    if ticks is None:
+        own = route.columns[column]
+        shards = ((_stats_of(shard, own.name, column), shard.rows) for shard in route.shards)
+        ticks = route.derived[key] = ticks_of_column(own.type, shards)
+    return ticks
+
+
+def unix_columns(route: DatasetRoute) -> frozenset[str]:
+    """Return the names of the columns that have `unix_ticks`."""
+    return frozenset(one.name for n, one in enumerate(route.columns) if unix_ticks(route, n))
+
+
+def in_microseconds(route: DatasetRoute, column: int, first: int, last: int) -> tuple[int, int]:
+    """Convert the bounds of a time column, which can have Unix times, to microseconds."""
+    ticks = unix_ticks(route, column) or SECOND
+    return first * SECOND // ticks, last * SECOND // ticks
 
 
 def extremum_of(route: DatasetRoute, column: int, *, is_max: bool) -> tuple[str, int] | None:

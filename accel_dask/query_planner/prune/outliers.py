@@ -10,7 +10,7 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.outliers import Span, typical_times
 from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import bounds_of, value_range
+from accel_dask.query_planner.prune.bounds import bounds_of, in_microseconds, value_range
 
 _PARTS: Final = 3
 
@@ -41,18 +41,22 @@ def typical_range(
 ) -> tuple[int, int] | None:
     """Return the bounds of a time column without its outliers, or None if they are unknown.
 
-    By default, the result is for all shards. A shard can also consist entirely of outliers.
+    They are in microseconds, and by default for all shards. A shard can also consist entirely of
+    outliers.
     """
     if (key := (typical_range, column)) not in route.derived:
         bounds = bounds_of(split_by(route, column), column)
         spans = [
-            Span(first, last, shard.rows or 1)
+            Span(*in_microseconds(route, column, first, last), shard.rows or 1)
             for shard, first, last in zip(route.shards, bounds.lowers, bounds.uppers, strict=False)
             if isinstance(first, int) and isinstance(last, int)
         ]
         route.derived[key] = typical_times(spans) if spans else None
     whole: tuple[int, int] | None = route.derived[key]
-    own = value_range(split_by(route, column), column, shards) if shards else whole
+    if not shards:
+        return whole
+    own = value_range(split_by(route, column), column, shards)
+    own = own and in_microseconds(route, column, *own)
     if own is None or whole is None or own[1] < whole[0] or whole[1] < own[0]:
         return own
     return max(own[0], whole[0]), min(own[1], whole[1])

@@ -27,6 +27,7 @@ from accel_dask.model.rollup_workload import (
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.rollups import StoredRollup
 from accel_dask.query_planner.plan import Miss, QueryPlan
+from accel_dask.query_planner.prune.bounds import unix_columns
 from accel_dask.query_planner.rollup.match import NoMatch
 from accel_dask.query_planner.rollup.rollups import TOO_LARGE
 from accel_dask.query_planner.rollup.suggestions import bound_requirements
@@ -199,6 +200,7 @@ def _declaration(
 ) -> Rollup:
     """Return a rollup that meets `required`, with time first and with an unused name."""
     times = {column.name for column in route.columns if Type.of(column.type).is_time}
+    times |= route.derive(unix_columns)
     dimensions = sorted(
         without_implied(required.dimensions), key=lambda one: (one.column not in times, str(one))
     )

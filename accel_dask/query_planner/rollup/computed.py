@@ -29,7 +29,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
-from accel_dask.query_planner.rollup.stored import is_epoch, is_period
+from accel_dask.query_planner.rollup.stored import has_period, is_epoch
 from accel_dask.sql.bind.identity import notation, same_expression
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -57,6 +57,7 @@ class ComputedDimensions:
         self._item_names = names.bindings.item_names
         self._converted: dict[int, Expression | None] = {}
         self._stored: dict[str, Column] = {}
+        self._route = scan.route
         self._edits: dict[int, Edit] = {}
         self._keys: dict[str, exp.Expr] = {}
         """For each dimension, the first replaced expression that might be a grouping key."""
@@ -125,9 +126,7 @@ class ComputedDimensions:
         found = [
             one
             for _, _, one in self._around(column)
-            if can_group(one.type)
-            and self._is_storable(one)
-            and not any(map(is_period, one.walk()))
+            if can_group(one.type) and self._is_storable(one) and not has_period(one, self._route)
         ]
         return next(filter(_reduces, reversed(found)), None)
 

@@ -9,7 +9,7 @@ constant, advancing or unknown. An advancing value, such as `ts` itself, increas
 time in a known way. Rounding it down to a multiple of the bucket's length gives a value that is
 constant within the bucket. These rules cover any combination of shifts, time zones and arithmetic
 on Unix times. The timestamps `infinity` and `-infinity` have buckets of their own, so the proof
-considers only finite times.
+considers only finite times. The column can itself be a Unix time.
 
 Executors run in UTC, so a cast between TIMESTAMP and TIMESTAMP WITH TIME ZONE changes nothing.
 """
@@ -34,11 +34,13 @@ from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
     SECOND,
     TIME_TYPES,
+    TIMES,
     UNITS,
     Constant,
     constant_of,
     conversion_of,
     is_plain_type,
+    unix_conversion_of,
 )
 from accel_dask.sql.nodes import has_only
 from accel_dask.sql.tree import called
@@ -76,6 +78,7 @@ _EXACT_IN_DOUBLE: Final = 4_102_444_800 * SECOND
 
 For earlier times, the rounding errors of two DOUBLE divisions cannot move a time to another bucket.
 """
+_NANOSECOND: Final = Fraction(1, 1000)
 ERA: Final = 1461 * DAY_MICROSECONDS
 """Times are rounded to this length, so that one proof serves many statements."""
 
@@ -108,8 +111,17 @@ class _Advancing:
     """
     range: TimeRange | None
     """The bounds of the value in all buckets, or None if they are unknown."""
-    unit: int = 1
+    unit: int | Fraction = 1
     """If the value is a number, the length of its unit in microseconds."""
+    step: int | Fraction = 0
+    """If the time was rounded down, the length to which. It divides the length of a bucket."""
+    roundings: int = 0
+    """The number of inexact divisions that led to a DOUBLE."""
+
+    @property
+    def is_precise(self) -> bool:
+        """Whether rounding errors of a DOUBLE cannot move the value to another bucket."""
+        return self.range is not None and max(map(abs, self.range)) < _EXACT_IN_DOUBLE
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,17 +148,21 @@ class BucketProof:
         names: Names,
         is_column: Callable[[exp.Column], bool],
         times: TimeRange | None,
+        ticks: int,
     ) -> None:
         """Create the analyzer.
 
         `is_column` tests whether a column reference refers to the time column. `times` is the range
-        of the time column's values, or None if the range is unknown.
+        of the time column's values, or None if the range is unknown. `ticks` is the unit of a
+        column of Unix times, and 0 for another column.
         """
         self._grain = grain
         self._length = GRAIN_SECONDS[grain] * SECOND
         self._names = names
         self._is_column = is_column
         self._time = _Advancing("time", _widened(times, self._length))
+        if ticks:
+            self._time = replace(self._time, form="integer", unit=Fraction(SECOND, ticks))
         self._values: dict[int, _Value] = {}
 
     def covers(self, column: exp.Column) -> bool:
@@ -160,7 +176,9 @@ class BucketProof:
 
     def _of(self, node: exp.Expr) -> _Value:
         if id(node) not in self._values:
-            self._values[id(node)] = self._evaluate(node)
+            unix = unix_conversion_of(node) or _since_epoch(node)
+            time = unix and _from_unix_time(unix[0], self._of(unix[1]))
+            self._values[id(node)] = time or self._evaluate(node)
         return self._values[id(node)]
 
     def _evaluate(self, node: exp.Expr) -> _Value:
@@ -202,7 +220,7 @@ class BucketProof:
             case _:
                 return self._call(node)
 
-    def _is_multiple(self, microseconds: int) -> bool:
+    def _is_multiple(self, microseconds: int | Fraction) -> bool:
         return self._grain in UNIFORM_GRAINS and microseconds % self._length == 0
 
     def _rounded(self, grain: str | None) -> _Value:
@@ -234,19 +252,26 @@ class BucketProof:
         return None
 
     def _of_number(self, name: str, number: _Advancing) -> _Value:
-        if name == "floor" and number.form == "double" and number.range is not None:
-            is_precise = max(map(abs, number.range)) < _EXACT_IN_DOUBLE
-            return _CONSTANT if is_precise and self._is_multiple(number.unit) else None
-        is_interval = name == "to_microseconds" and number.form == "integer"
-        return _Advancing("interval", None) if is_interval else None
+        if name == "floor" and number.form == "double":
+            return self._floor(number) if number.is_precise else None
+        is_interval = (name, number.form, number.unit) == ("to_microseconds", "integer", 1)
+        return _Advancing("interval", None, step=number.step) if is_interval else None
+
+    def _floor(self, number: _Advancing) -> _Value:
+        """Evaluate the rounding of a number down to a whole number of its unit."""
+        if self._is_multiple(number.unit):
+            return _CONSTANT
+        if SECOND % number.unit or (number.step and number.unit % number.step):
+            return None
+        return replace(number, step=number.unit, roundings=0)
 
     def _of_time(self, name: str, time: _Advancing) -> _Value:
         if name in {"isinf", "isfinite"}:
             return _Constant(int(name == "isfinite"))
         if name == "epoch":
-            return _Advancing("double", time.range, SECOND)
+            return replace(time, form="double", unit=SECOND, roundings=1)
         if name == "epoch_us":
-            return _Advancing("integer", time.range)
+            return replace(time, form="integer")
         return self._rounded(_PARTS.get(name))
 
     def _cast(self, value: _Value, to: exp.DataType) -> _Value:
@@ -257,7 +282,7 @@ class BucketProof:
                 return self._rounded("day")
             return value if is_plain_type(to, TIME_TYPES) else None
         if to.this is exp.DType.DOUBLE:
-            return replace(value, form="double")
+            return _as_double(value)
         return value if to.this is exp.DType.BIGINT and value.form == "integer" else None
 
     def _in_zone(self, zone: str, time: _Value) -> _Value:
@@ -273,7 +298,7 @@ class BucketProof:
             return None
         seconds, first, last = (one // SECOND for one in (self._length, *times))
         is_aligned = is_zone_aligned(zone, seconds, first, last)
-        return _Advancing("time", times) if is_aligned else None
+        return replace(time, range=times) if is_aligned else None
 
     def _time_bucket(self, node: exp.DateBin) -> _Value:
         time, width = self._of(node.expression), _interval(node.this)
@@ -333,10 +358,11 @@ class BucketProof:
             return None
         if isinstance(right, _Advancing):  # both advance equally, so their difference does not
             is_exact = (left.form, right.form) in {("time", "interval"), ("integer", "integer")}
+            is_exact &= (left.unit, left.step) == (right.unit, right.step)
             is_exact &= not any(map(self._keeps_nanoseconds, node.find_all(exp.Column)))
             return _CONSTANT if is_exact and isinstance(node, exp.Sub) else None
         if left.form == "integer":
-            if shift := self._shift(operand):
+            if shift := self._shift(operand, left.unit):
                 low, high = shift if isinstance(node, exp.Add) else (-shift[1], -shift[0])
                 times = left.range and (left.range[0] + low, left.range[1] + high)
                 return replace(left, range=times)
@@ -345,22 +371,23 @@ class BucketProof:
                 TIMESTAMP,
                 TIMESTAMPTZ,
             }:
-                return _Advancing("interval", None)
+                return _Advancing("interval", None, step=left.step)
             return self._shifted(left, operand.unnest())
         return None
 
     def _keeps_nanoseconds(self, column: exp.Column) -> bool:
         """Return whether the time has digits that operations keep, round or drop as they choose."""
         is_cast = isinstance(cast := column.parent, exp.Cast) and is_plain_type(cast.to, TIME_TYPES)
-        is_native = self._names.type_of(column) in NATIVE_TIMES
+        is_native = self._time.form == "integer" or self._names.type_of(column) in NATIVE_TIMES
         return self._is_column(column) and not (is_cast or is_native)
 
-    def _shift(self, node: exp.Expr) -> TimeRange | None:
-        """Return the bounds of a constant integer, if it is a whole number of buckets."""
+    def _shift(self, node: exp.Expr, unit: int | Fraction) -> TimeRange | None:
+        """Return the bounds of a constant number of `unit`, if it is a whole number of buckets."""
         known = self._number(node)
-        if (by := known.number) is not None:
-            return (by, by) if known.is_integer and self._is_multiple(by) else None
-        is_uniform = self._grain in UNIFORM_GRAINS
+        if known.number is not None:
+            by = known.number * unit
+            return (int(by), int(by)) if known.is_integer and self._is_multiple(by) else None
+        is_uniform = self._grain in UNIFORM_GRAINS and unit == 1
         return (
             assumed(self._names.parsed, node, _whole_buckets, self._length) if is_uniform else None
         )
@@ -389,21 +416,26 @@ class BucketProof:
         if factor.number is None or factor.number <= 0:
             return None
         if isinstance(node, exp.Div):
-            is_precise = value.unit in {1, SECOND} and factor.number > 1
-            quotient = _Advancing("double", value.range, value.unit * factor.number)
-            return quotient if is_precise else None
-        if value.form != "integer" or not factor.is_integer:
-            return None
+            return _quotient(value, factor.number)
+        is_integer = value.form == "integer" and factor.is_integer
         if isinstance(node, exp.Mul):
-            return value if factor.number == 1 else None
+            product = replace(value, unit=Fraction(value.unit, factor.number))
+            is_whole = value.form == "double" and not value.roundings
+            fits = product.unit >= (_NANOSECOND if is_integer else 1)
+            return product if fits and (is_integer or is_whole) else None
+        return self._divided(node, value, factor.number * value.unit) if is_integer else None
+
+    def _divided(self, node: exp.Binary, value: _Advancing, length: int | Fraction) -> _Value:
+        """Evaluate `//` or `%`, whose divisor stands for `length` microseconds."""
         # These operators round toward zero, which splits the buckets before 1970.
         is_positive = value.range is not None and value.range[0] >= 0
-        if not self._is_multiple(factor.number):
-            return None
         if isinstance(node, exp.IntDiv):
-            return _CONSTANT if is_positive else None
-        step = factor.number
-        return _Advancing("integer", (0, step)) if is_positive else _Congruent(step, -step)
+            return self._floor(replace(value, unit=length)) if is_positive else None
+        if not self._is_multiple(length):
+            return None
+        if is_positive:
+            return replace(value, range=(0, int(length)))
+        return _Congruent(int(length), -int(length)) if (value.unit, value.step) == (1, 0) else None
 
     # Conditional expressions
 
@@ -457,8 +489,40 @@ class BucketProof:
         if not isinstance(value, _Advancing) or value.form in {"time", "interval"}:
             return None
         if kind == DOUBLE:
-            return replace(value, form="double")
+            return _as_double(value)
         return value if kind == BIGINT and value.form == "integer" else None
+
+
+def _as_double(number: _Advancing) -> _Advancing | None:
+    """Convert a number to a DOUBLE, which has too few digits for nanoseconds."""
+    return replace(number, form="double") if number.unit >= 1 else None
+
+
+def _quotient(number: _Advancing, divisor: int) -> _Advancing | None:
+    """Evaluate a division of doubles. Each second must start at a whole number, which is exact."""
+    if number.unit < 1 or SECOND % number.unit or number.roundings > 1:
+        return None
+    return replace(
+        number, form="double", unit=number.unit * divisor, roundings=number.roundings + 1
+    )
+
+
+def _since_epoch(node: exp.Expr) -> tuple[int, exp.Expr] | None:
+    """Return the unit and the number in a sum such as `TIMESTAMP 'epoch' + n * INTERVAL '1 s'`."""
+    product = node.expression.unnest() if isinstance(node, exp.Add) else None
+    if not isinstance(product, exp.Mul):
+        return None
+    origin, unit = constant_of(node.this), _interval(product.expression)
+    is_epoch = origin is not None and origin.kind in TIMES and not origin.value
+    return (unit[1], product.this) if is_epoch and unit and not unit[0] else None
+
+
+def _from_unix_time(unit: int, number: _Value) -> _Value:
+    """Evaluate the conversion of a number of `unit` microseconds to a time."""
+    if not isinstance(number, _Advancing) or number.form not in {"integer", "double"}:
+        return None
+    is_exact = number.unit == unit <= SECOND and number.is_precise and number.roundings <= 1
+    return _Advancing("time", number.range, step=number.step) if is_exact else None
 
 
 def _congruence(node: exp.Expr, *operands: _Value) -> _Value:

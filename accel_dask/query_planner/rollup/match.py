@@ -29,7 +29,6 @@ from accel_dask.model.datasets.measures.measure import COUNT, Measure
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, field_of
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.datasets.time_grains import grains_of
 from accel_dask.model.names import folded
 from accel_dask.query_planner.percentiles import Percentile, percentile_of, row_cost
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
@@ -464,7 +463,7 @@ class RollupMatch:
         nodes, periods = [*_around_parameters(call)], dict[int, str]()
         for condition in (arm.this for case in cases for arm in case.args["ifs"]):
             names = (self._own_column(one, fact) for one in condition.find_all(exp.Column))
-            if any(name and grains_of(fact.columns[name].type) for name in names):
+            if any(name and self.times.grains(name) for name in names):
                 nodes.append(condition)
         for node in nodes:
             self._check_inside(node, fact)

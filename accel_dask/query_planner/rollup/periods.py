@@ -6,7 +6,8 @@ from the dataset's rows, and all other buckets from the rollup. Its conditions a
 the comparisons can be anywhere in the SELECT, such as under OR or in a FILTER clause.
 
 Some groupings, such as local days, can be proven to keep buckets whole only within certain years.
-The outliers before and after those years are then edges too.
+The outliers before and after those years are then edges too. So are all outliers among Unix
+times, because a rollup truncates those in another unit, or not at all.
 """
 
 from __future__ import annotations
@@ -24,10 +25,12 @@ from accel_dask.model.datasets.time_grains import (
     GRAIN_SECONDS,
     MAX_NANOSECOND_TIME,
     bucket_bounds,
+    grains_of,
 )
+from accel_dask.model.datasets.unix_times import UNIX_TYPES, YEARS
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.prune.bounds import bounds_of, value_range
+from accel_dask.query_planner.prune.bounds import bounds_of, unix_ticks, value_range
 from accel_dask.query_planner.prune.outliers import split_by, typical_range, whole_shards
 from accel_dask.query_planner.rollup.boundaries import Boundaries, bucket_start
 from accel_dask.query_planner.rollup.grains import ERA, BucketProof, TimeRange
@@ -52,10 +55,12 @@ from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
 from accel_dask.sql.types import TIMESTAMP, TIMESTAMP_NS, Type
 
-_ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
+_ASSUMED_SECONDS: Final = 3660 * 86_400
 """The assumed time span of a shard that has no statistics."""
 _REGULAR_TIMES: Final = ERA, 32 * ERA
 """The years 1974 to 2097, in which `BucketProof` knows time zones and the rounding of doubles."""
+_FLOAT_ERROR_SECONDS: Final = 512
+"""A comparison with a FLOAT changes its result within this distance of its Unix time."""
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
     exp.GTE: (True, False),
@@ -116,16 +121,29 @@ class TimeUses:
         self._boundaries = Boundaries(names)
         self._aliases = names.bindings.item_names
         self._proofs: dict[tuple[str, str, TimeRange | None], BucketProof] = {}
-        self.proven: Final[dict[tuple[str, str], TimeRange]] = {}
-        """By folded column name and grain, the times to which a result of `allows` is limited."""
+        self._limited: set[tuple[str, str]] = set()
+        """The folded column names and grains for which a proof needed the `typical_era`."""
         self._column_limits: dict[str, tuple[Limit, ...]] = {}
         self._limits: dict[int, tuple[Limit, ...] | None] = {}
+
+    def grains(self, name: str) -> tuple[str, ...]:
+        """Return the `column_grains` of the column `name`."""
+        return column_grains(self._scan.route, self._index(name))
 
     def allows(self, column: exp.Column, grain: str) -> bool:
         """Return whether `column` can be truncated to `grain` here without changing the result."""
         if column.parent_select is not self._scope.select:  # `limits` does not search subqueries.
             return False
+        if grain not in self.grains(column.name):
+            return False
         return bool(self._limits_of(column)) or self._needs_no_edge(column, grain)
+
+    def proven(self, name: str, grain: str) -> TimeRange | None:
+        """Return the times to which the results of `allows` are limited, if they are."""
+        route, index = self._scan.route, self._index(name)
+        is_limited = (folded(name), grain) in self._limited
+        is_limited |= bool(unix_ticks(route, index) and self.limits(name))
+        return typical_era(route, index) if is_limited else None
 
     def is_compared(self, column: exp.Column) -> bool:
         """Return whether `column` is compared with the start or end of a period."""
@@ -150,20 +168,22 @@ class TimeUses:
 
     def _needs_no_edge(self, column: exp.Column, grain: str) -> bool:
         index = self._index(column.name)
-        if self._is_split_between(column, grain) or self._is_proven(
-            column, grain, era(self._scan, index)
+        if not unix_ticks(self._scan.route, index) and (
+            self._is_split_between(column, grain)
+            or self._is_proven(column, grain, era(self._scan, index))
         ):
             return True
         times = typical_era(self._scan.route, index)
         if times is None or not self._is_proven(column, grain, times):
             return False
-        self.proven[folded(column.name), grain] = times
+        self._limited.add((folded(column.name), grain))
         return True
 
     def _is_proven(self, column: exp.Column, grain: str, times: TimeRange | None) -> bool:
         if (key := (folded(column.name), grain, times)) not in self._proofs:
             is_column = partial(self._is_column, column.name)
-            self._proofs[key] = BucketProof(grain, self._names, is_column, times)
+            ticks = unix_ticks(self._scan.route, self._index(column.name))
+            self._proofs[key] = BucketProof(grain, self._names, is_column, times, ticks)
         return self._proofs[key].covers(column)
 
     def _is_split_between(self, column: exp.Column, grain: str) -> bool:
@@ -193,7 +213,10 @@ class TimeUses:
 
 
 class Period:
-    """The time range that one run of a SELECT reads of one time column."""
+    """The time range that one run of a SELECT reads of one time column.
+
+    Times are in microseconds since 1970, except that Unix times keep their unit.
+    """
 
     def __init__(self, scan: Scan, column: int, limits: Sequence[Limit], values: Values) -> None:
         """Evaluate the `limits` of the column number `column`, given the statement's literals."""
@@ -201,6 +224,8 @@ class Period:
         self._name, self._type = scan.route.columns[column].name, scan.route.columns[column].type
         self._bounds = bounds_of(split_by(scan.route, column), column)
         """At the index of each shard, the bounds of its typical times."""
+        self._is_unix = self._type in UNIX_TYPES
+        self._ticks = unix_ticks(scan.route, column) or SECOND
         self._has_nanoseconds = self._type == TIMESTAMP_NS.name
         # Microseconds suffice, because a rollup keeps the exact times of a bucket's last one.
         self._limit_type = TIMESTAMP.name if self._has_nanoseconds else self._type
@@ -229,7 +254,7 @@ class Period:
             try:
                 if first is None:
                     raise ValueError
-                start, end = _bucket(first, grain)
+                start, end = self._bucket(first, grain)
                 if first != start:
                     edge = self._edge(start, end, limit.is_lower)
                     edges[edge.start] = edge, self._rows_in(edge, grain)
@@ -250,17 +275,26 @@ class Period:
         )
         return cut
 
+    def _bucket(self, at: int, grain: str) -> tuple[int, int]:
+        """Return the start and the end of the bucket that contains the time `at`."""
+        length = GRAIN_SECONDS[grain] * self._ticks
+        if self._is_unix:
+            return at - at % length, at - at % length + length
+        start = bucket_start(at, grain)
+        return start, bucket_start(start + length, grain)
+
     def _edge(self, start: float, end: float, is_lower: bool | None) -> EdgeBucket:
         found = whole_shards(self._scan.route, self._bounds.overlapping(start, end - 1))
         if self._has_nanoseconds:  # Some times are not truncated; see `time_grains.bucket_start`.
             found *= start < MAX_NANOSECOND_TIME and end > -MAX_NANOSECOND_TIME
             is_lower = None if is_lower else is_lower
         shards = [index for index in self._scan.shards if found >> index & 1]
-        return EdgeBucket(self._name, _literal(start), _literal(end), tuple(shards), is_lower)
+        literal = _integer_literal if self._is_unix else _literal
+        return EdgeBucket(self._name, literal(start), literal(end), tuple(shards), is_lower)
 
     def _outliers(self, grain: str, proven: TimeRange) -> Iterator[tuple[EdgeBucket, int]]:
         """Yield an edge and its estimated rows for each end at which the period leaves `proven`."""
-        first, last = (bucket_start(at, grain) for at in proven)
+        first, last = (bucket_start(at, grain) * self._ticks // SECOND for at in proven)
         for start, end in (-math.inf, first), (last, math.inf):
             if self._start < end and start < self._end:
                 share = self._share(max(start, self._start), min(end, self._end))
@@ -269,6 +303,13 @@ class Period:
     def _computed_edge(self, limit: Limit, grain: str) -> EdgeBucket:
         """Return the bucket that contains `limit`, with bounds that DuckDB computes."""
         value, *partner = (operand.sql.fill(self._values) for operand in limit.operands)
+        if self._is_unix:
+            length, error = (n * self._ticks for n in (GRAIN_SECONDS[grain], _FLOAT_ERROR_SECONDS))
+            start, end = (
+                f"TRY((CAST({value} AS BIGINT) {shift:+}) // {length} * {length})"
+                for shift in (-error, error + length)
+            )
+            return EdgeBucket(self._name, start, end, self._scan.shards, None)
         kind = self._limit_type
         if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
             value = f"coalesce({value}, CAST(NULL AS {kind}), {partner[0]})"
@@ -277,11 +318,13 @@ class Period:
 
     def _rows_in(self, edge: EdgeBucket, grain: str) -> int:
         lowers, uppers = self._bounds.lowers, self._bounds.uppers
-        rows, length = 0, GRAIN_SECONDS[grain] * SECOND
+        rows, length = 0, GRAIN_SECONDS[grain] * self._ticks
         for index in edge.shards:
             first, last = lowers[index], uppers[index]
             span = (
-                last - first if isinstance(first, int) and isinstance(last, int) else _ASSUMED_SPAN
+                last - first
+                if isinstance(first, int) and isinstance(last, int)
+                else _ASSUMED_SECONDS * self._ticks
             )
             rows += (self._scan.route.shards[index].rows or 0) * length // max(span, length)
         return rows
@@ -312,6 +355,11 @@ def _first_beyond(kind: str, limit: Limit, values: Values) -> int | None:
     ranges = ranges_for(kind, 0, known) if len(known) == len(limit.operands) else None
     if not ranges:
         return None
+    if kind == "integer":
+        low, high = ranges[0]
+        if isinstance(low, str) or low != high:
+            return None
+        return math.floor(low) + 1 if limit.is_after else math.ceil(low)
     at = int(ranges[0][0])
     step = DAY_MICROSECONDS if kind == "date" else 1
     return at - at % step + (step if limit.is_after or at % step else 0)
@@ -323,7 +371,9 @@ def _limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Lim
     Return None if `column` is not the operand of a range comparison with constants.
     """
     node: exp.Expr = column
-    while node.parent is not None and _keeps_time(node.parent):
+    is_unix = names.type_of(column).name in UNIX_TYPES
+    keeps_value = _keeps_integer if is_unix else _keeps_time
+    while node.parent is not None and keeps_value(node.parent):
         node = node.parent
     comparison = node.parent
     ends: list[tuple[bool, bool, tuple[exp.Expr, ...]]]
@@ -342,8 +392,8 @@ def _limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Lim
     if not all(is_constant(nodes[0]) and text.span(nodes[0]) for _, _, nodes in ends):
         return None
     # A string or a parameter would be read as the type of the cast, instead of the column's.
-    kinds = (kind_of(names.type_of(nodes[0])) for _, _, nodes in ends)
-    if node.unnest() is not column and not TIMES.issuperset(kinds):
+    kinds = {kind_of(names.type_of(nodes[0])) for _, _, nodes in ends}
+    if node.unnest() is not column and not kinds <= ({"double"} if is_unix else TIMES):
         return None
     select = column.find_ancestor(exp.Select)
     where = select.args.get("where") if select is not None else None
@@ -363,28 +413,47 @@ def _keeps_time(node: exp.Expr) -> bool:
     return zone.upper() == "UTC" or isinstance(node, exp.Paren)
 
 
+def _keeps_integer(node: exp.Expr) -> bool:
+    """Return whether `node` does no more to an integer than a comparison with a DOUBLE does."""
+    is_cast = isinstance(node, exp.Cast) and node.to.this is exp.DType.DOUBLE
+    return is_cast or isinstance(node, exp.Paren)
+
+
 def _operand(node: exp.Expr, text: SplicedText) -> _Operand:
     span = text.span(node)
     assert span is not None
     return _Operand(evaluator(node), SqlTemplate.parse(text.cut(*span)))
 
 
+def column_grains(route: DatasetRoute, column: int) -> tuple[str, ...]:
+    """Return the grains at which queries can read a column, or none if it has no times."""
+    kind = route.columns[column].type
+    return grains_of(kind) if kind not in UNIX_TYPES or typical_era(route, column) else ()
+
+
 def era(scan: Scan, column: int) -> TimeRange | None:
     """Return the range of a time column in the scan's shards, widened to four-year boundaries.
 
     Because of the rounding, statements that read different shards can share one analysis. A scan
-    that has not been pruned yet counts as reading all shards.
+    that has not been pruned yet counts as reading all shards. Unix times have only a `typical_era`.
     """
+    if scan.route.columns[column].type in UNIX_TYPES:
+        return None
     times = value_range(scan.route, column, scan.shards or range(len(scan.route.shards)))
     return times and _rounded(times)
 
 
 def typical_era(route: DatasetRoute, column: int) -> TimeRange | None:
     """Return the same as `era` for all shards, but without outliers and irregular years."""
+    low, high = _REGULAR_TIMES
+    if route.columns[column].type in UNIX_TYPES:
+        if not unix_ticks(route, column):
+            return None
+        low, high = YEARS.start * SECOND, YEARS.stop * SECOND
     if (times := typical_range(route, column)) is None:
         return None
     first, last = _rounded(times)
-    first, last = max(first, _REGULAR_TIMES[0]), min(last, _REGULAR_TIMES[1])
+    first, last = max(first, low), min(last, high)
     return (first, last) if first < last else None
 
 
@@ -392,10 +461,9 @@ def _rounded(times: TimeRange) -> TimeRange:
     return times[0] // ERA * ERA, (times[1] // ERA + 1) * ERA
 
 
-def _bucket(at: int, grain: str) -> tuple[int, int]:
-    """Return the start and the end of the bucket that contains the instant `at`."""
-    start = bucket_start(at, grain)
-    return start, bucket_start(start + GRAIN_SECONDS[grain] * SECOND, grain)
+def _integer_literal(at: float) -> str:
+    """Return a limit for any of `UNIX_TYPES`. An infinite DOUBLE would round the column."""
+    return str(min(max(at, -(2**64)), 2**64))
 
 
 def _literal(at: float) -> str:

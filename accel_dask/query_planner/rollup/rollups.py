@@ -198,7 +198,7 @@ class RollupChooser:
                 one,
                 match.times.limits(column.name),
                 not number,
-                match.times.proven.get((folded(column.name), one.grain)),
+                match.times.proven(column.name, one.grain),
             )
             for number, (one, column) in enumerate(files.table.dimensions)
             if one.grain or (not number and column.type == "DATE" and column.name in columns)

@@ -15,12 +15,14 @@ from accel_dask.model.rollup_workload import AUTOMATIC_PREFIX
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.rollups import rollup_shard_id
+from accel_dask.query_planner.prune.bounds import unix_columns, unix_ticks
 from accel_dask.query_planner.rollup.grains import TimeRange
 from accel_dask.query_planner.rollup.periods import typical_era
 from accel_dask.sql.constants import instant
 from accel_dask.sql.types import BOOLEAN
 
 _MAX_VALUE_BYTES: Final = 16
+_RANGES: Final = frozenset(["<", "<=", ">", ">=", "BETWEEN"])
 _table = lru_cache(maxsize=1000)(rollup_table)
 
 
@@ -61,8 +63,8 @@ class Rollups(NamedTuple):
     keys: tuple[str, ...]
     time_columns: tuple[int, ...]
     """The indexes of the dataset's columns that some rollup truncates to a time grain."""
-    eras: tuple[TimeRange | None, ...]
-    """The `typical_era` of each of `time_columns`."""
+    eras: tuple[tuple[TimeRange | None, int], ...]
+    """The `typical_era` and the `unix_ticks` of each of `time_columns`."""
     inputs: frozenset[str]
     """The names of the columns from which some rollup computes a dimension."""
     times: frozenset[int]
@@ -79,21 +81,28 @@ def rollups_of(route: DatasetRoute) -> Rollups:
     nodes += filter(None, (found.argument for one in files for found, _ in one.table.measures))
     strings = (one.value[1:-1] for node in nodes for one in node.walk() if one.operator == "STRING")
     times = frozenset(filter(None, (instant(text, has_zone=True) for text in strings)))
-    eras = tuple(typical_era(route, column) for column in columns)
+    eras = tuple((typical_era(route, column), unix_ticks(route, column)) for column in columns)
     return Rollups(files, tuple(one.key for one in files), columns, eras, inputs, times)
 
 
-def is_period(node: Expression) -> bool:
-    """Return whether `node` relates a time to a constant, as `d > c` and `c - d` do.
+def has_period(node: Expression, route: DatasetRoute) -> bool:
+    """Return whether a part of `node` relates a time to a constant, as `d > c` and `c - d` do.
 
     Such a constant is often the current time, so it changes from query to query.
     """
+    return any(_is_period(part, route.derive(unix_columns)) for part in node.walk())
+
+
+def _is_period(node: Expression, unix: Set[str]) -> bool:
     constants = [one for one in node.operands if not one.columns and one.key != "NULL"]
     if not constants or not node.columns:
         return False
     if node.type != BOOLEAN:
         return any(one.type.is_time for one in constants)
-    is_unix_time = len({one.key for one in node.columns}) == 1 and any(map(is_epoch, node.walk()))
+    first, *others = {one.key: one.value for one in node.columns}.values()
+    # A test such as `paid_at > 0` only asks whether the time is set.
+    is_range = first in unix and node.operator in _RANGES and constants[-1].key not in {"0", "-1"}
+    is_unix_time = not others and (is_range or any(map(is_epoch, node.walk())))
     return is_unix_time or any(one.type.is_time for one in node.operands)
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence, Set
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
@@ -25,6 +25,7 @@ from accel_dask.model.datasets.rollup import (
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
+from accel_dask.model.datasets.unix_times import UNIX_TYPES
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_workload import RollupRequirement, content_of
@@ -38,7 +39,7 @@ from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.stars import star_of
-from accel_dask.query_planner.rollup.stored import is_period
+from accel_dask.query_planner.rollup.stored import has_period
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
@@ -46,6 +47,9 @@ from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.nodes import bare, clauses_of, own_select
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.types import Kind, Type
+
+_FEW_INTEGERS: Final = 20_000
+"""So few integers are not truncated. They are whole hours already, or keys such as 2026030114."""
 
 
 class TableRequirement(NamedTuple):
@@ -193,7 +197,7 @@ class _AnyRollup(Fact):
         if measure.function == SKETCH:  # Unlike other measures, a sketch adds rows to a rollup.
             return None
         node = measure.argument
-        if node is not None and (not node.columns or any(map(is_period, node.walk()))):
+        if node is not None and (not node.columns or has_period(node, self.route)):
             return None
         return measure.column
 
@@ -225,6 +229,8 @@ class _Requirements(RollupMatch):
         super().__init__(select, scan, text, names)
         self._uses: dict[str, _Uses] = {}
         self._expressions: dict[str, Expression] = {}
+        self._tests: list[tuple[exp.Column, Expression]] = []
+        """Tests of a Unix time, such as IS NULL. They use its buckets only if other uses do."""
         self.periods: set[str] = set()
         """The time columns that the query compares with the start or the end of a period.
 
@@ -249,6 +255,11 @@ class _Requirements(RollupMatch):
             self._record_use(name, {""})
         for call in self._calls:
             self._rewritten(call, fact)
+        for use, test in self._tests:
+            if folded(use.name) in self._uses:
+                self._check_column(use, fact)
+            else:
+                self._expressions[test.key] = test
         for column in map(columns.__getitem__, self._uses):
             if not is_dimension_type(column.type):
                 raise NoMatch(
@@ -279,17 +290,22 @@ class _Requirements(RollupMatch):
 
     def _check_use(self, column: exp.Column, fact: Fact) -> None:
         node = self.computed.best_around(column)
-        if node is None or self._is_cheap(node, column):
+        if node is None:
             super()._check_use(column, fact)
-        else:
+        elif not self._is_cheap(node, column):
             self._expressions[node.key] = node
+        elif _tests_integer(node):
+            self._tests.append((column, node))
+        else:
+            super()._check_use(column, fact)
 
     def _is_cheap(self, node: Expression, column: exp.Column) -> bool:
         """Return whether the only column of `node` has few values, or can be truncated here."""
-        first, *others = {one.key: one.type for one in node.columns}.values()
+        first, *others = {one.key: one for one in node.columns}.values()
+        grains = _useful_grains(self._scan.route, first.value, first.type.name)
         return not others and (
-            first.kind in {Kind.BOOLEAN, Kind.DATE, Kind.ENUM}
-            or any(self.times.allows(column, grain) for grain in grains_of(first.name))
+            first.type.kind in {Kind.BOOLEAN, Kind.DATE, Kind.ENUM}
+            or any(self.times.allows(column, grain) for grain in grains)
         )
 
     def _check_column(self, column: exp.Column, fact: Fact) -> None:
@@ -297,7 +313,8 @@ class _Requirements(RollupMatch):
         own = self._own_column(column, fact)
         if own is None:
             return
-        grains = {g for g in grains_of(fact.columns[own].type) if self.times.allows(column, g)}
+        possible = _useful_grains(self._scan.route, fact.columns[own].name, fact.columns[own].type)
+        grains = {grain for grain in possible if self.times.allows(column, grain)}
         if grains and self.times.is_compared(column):
             # Any grain gives the right result. However, a time range reads up to two partly
             # selected buckets from the dataset's rows, so the buckets must be small.
@@ -318,6 +335,20 @@ class _Requirements(RollupMatch):
         super()._record(rewrite)
         for name in rewrite.dimensions:
             self._record_use(folded(name), {""})
+
+
+def _tests_integer(node: Expression) -> bool:
+    kinds = {part.type.kind for part in node.walk()}
+    return Kind.BOOLEAN in kinds and all(one.type.name in UNIX_TYPES for one in node.columns)
+
+
+def _useful_grains(route: DatasetRoute, name: str, kind: str) -> tuple[str, ...]:
+    if kind in UNIX_TYPES:
+        counts = zip(route.columns, route.distinct_values, strict=False)
+        values = sum(count for column, count in counts if column.name == name)
+        if 0 < values * len(route.shards) <= _FEW_INTEGERS:
+            return ()
+    return grains_of(kind)
 
 
 def _coarsest(grains: set[str], kind: str) -> str:

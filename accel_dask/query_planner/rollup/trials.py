@@ -89,7 +89,7 @@ def estimated_share(route: DatasetRoute, required: RollupRequirement) -> float:
             count = min(known or rows, (last - first) / SECOND / GRAIN_SECONDS[grain] + 1)
         else:
             count = known or (rows if is_timestamp(column) else 1)
-        (times if Type.of(column.type).is_time else others).append(count)
+        (times if grain or Type.of(column.type).is_time else others).append(count)
     groups = max(*times, *others) if required.keys else max(times) * math.prod(others)
     return min(1.0, groups / rows)
 

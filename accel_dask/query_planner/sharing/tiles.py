@@ -19,8 +19,8 @@ from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.model.datasets.attributes import unquoted
-from accel_dask.model.datasets.time_grains import grains_of
 from accel_dask.model.ids import TenantId
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.distribute.blocks import BlockReader
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
@@ -36,8 +36,9 @@ from accel_dask.query_planner.distribute.templates import Placeholders, Run, Tem
 from accel_dask.query_planner.distribute.ties import tie_breakers
 from accel_dask.query_planner.distribute.two_phase import KEY, TwoPhaseAggregation
 from accel_dask.query_planner.plan import Assignment, PlanContext
+from accel_dask.query_planner.prune.bounds import unix_ticks
 from accel_dask.query_planner.rollup.grains import BucketProof
-from accel_dask.query_planner.rollup.periods import typical_era
+from accel_dask.query_planner.rollup.periods import column_grains, typical_era
 from accel_dask.sql.bind.columns import UsedColumns
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -345,13 +346,20 @@ def _key_columns(
             yield KeyColumn(-1, node.name)
             continue
         scan, column = names.at(origins[0].place)
-        dataset = run.datasets[table := placeholders.index(scan)]
-        known = [one.name for one in dataset.route.columns]
-        grains = grains_of(column.type) if column.name in known else ()
+        route = run.datasets[table := placeholders.index(scan)].route
+        yield KeyColumn(table, column.name, _grain(node, column.name, route, scope, names))
 
-        def is_column(other: exp.Column, node: exp.Column = node) -> bool:
-            return scope.resolve(other) == scope.resolve(node)
 
-        times = typical_era(dataset.route, known.index(column.name)) if grains else None
-        constant = (g for g in grains[::-1] if BucketProof(g, names, is_column, times).covers(node))
-        yield KeyColumn(table, column.name, next(constant, ""))
+def _grain(
+    node: exp.Column, name: str, route: DatasetRoute, scope: SelectScope, names: Names
+) -> str:
+    """Return the coarsest grain of the column `name` that determines the key around `node`."""
+    known = [one.name for one in route.columns]
+    if name not in known or not (grains := column_grains(route, index := known.index(name))):
+        return ""
+
+    def is_column(other: exp.Column) -> bool:
+        return scope.resolve(other) == scope.resolve(node)
+
+    facts = names, is_column, typical_era(route, index), unix_ticks(route, index)
+    return next((one for one in grains[::-1] if BucketProof(one, *facts).covers(node)), "")

@@ -22,7 +22,7 @@ from accel_dask.model.datasets.measures.bitmaps import bits_of
 from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension, without_implied
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.rollup_workload import Demand, RollupRequirement, merged, serves, serves_all
-from accel_dask.scheduler_plugin.advisor.sizes import Sizes, is_time
+from accel_dask.scheduler_plugin.advisor.sizes import Sizes
 
 CONSTANT_MS: Final = 1.0
 """The fixed part of a query's cost, which no rollup can save.
@@ -209,7 +209,7 @@ def _likely_filters(
     On a dashboard, such a column can soon become a filter of every tile. The columns include the
     attributes of the tables that `content` joins anyway.
     """
-    plain = {Dimension(column.name) for column in sizes.columns if not is_time(column)}
+    plain = {Dimension(column.name) for column in sizes.columns if column.name not in sizes.times}
     joins = joins_of(one.column for one in content.dimensions)
     used = {
         one
@@ -240,10 +240,10 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
     of the rollup's rows. Attributes follow, from the coarsest to the finest, because queries tend
     to filter on a region or category and group by a city or brand.
     """
-    times = {column.name for column in sizes.columns if is_time(column)}
 
     def rank(one: Dimension) -> tuple[bool, float, str]:
-        return one.column not in times, sizes.tables.values(one.column) or math.inf, one.column
+        values = sizes.tables.values(one.column) or math.inf
+        return not (one.grain or one.column in sizes.times), values, one.column
 
     return tuple(map(str, sorted(without_implied([*dimensions]), key=rank)))
 

@@ -6,6 +6,7 @@ The functions in this module have no side effects.
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from copy import copy
@@ -21,10 +22,12 @@ from accel_dask.model.datasets.outliers import Span, typical_times
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
+from accel_dask.model.datasets.unix_times import ticks_of_column
 from accel_dask.model.rollup_workload import RollupRequirement, serves_all
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, dimension_tables_of
 from accel_dask.scheduler_plugin.advisor.expressions import guessed_values, inputs_of
+from accel_dask.sql.types import Type
 
 _SAMPLED_SHARDS: Final = 16
 _FILE_BYTES: Final = 64 * 1024
@@ -99,6 +102,8 @@ class Sizes:
         self.shards: Final = shards
         self.profiles = tuple(profile for profile in profiles if profile.rows)
         self.spans: Final = spans or {}
+        self.times: Final = {c.name for c in columns if Type.of(c.type).is_time} | {*self.spans}
+        """The names of the columns that have dates, timestamps or Unix times."""
         self.tables: Final = tables or DimensionTables()
         self._measured = sorted(measured, key=lambda one: -len(one[0]))
         self._fractions: dict[frozenset[Dimension], float] = {}
@@ -153,7 +158,7 @@ class Sizes:
                 few = max(_FEW_VALUES, len(bitmap[1]) / _SPARSE_BITS)
                 if all(math.prod(map(shard.values, columns)) <= few for shard in self.profiles):
                     dimensions, measures = dimensions | columns, measures - {measure}
-        scalars = {c.name for c in self.columns if is_dimension_type(c.type) and not is_time(c)}
+        scalars = {c.name for c in self.columns if is_dimension_type(c.type)} - self.times
         for one in requirement.dimensions - kept:
             if one.expression and (names := inputs_of(one.expression)) <= scalars:
                 columns = frozenset(map(Dimension, names))
@@ -217,11 +222,6 @@ def sizes_of(view: ClusterView, epoch: Epoch) -> Sizes:
     )
 
 
-def is_time(column: Column) -> bool:
-    """Return whether `column` contains dates or timestamps."""
-    return column.type.startswith(("DATE", "TIMESTAMP"))
-
-
 def _profile(replica: Replica, columns: Sequence[Column]) -> ShardProfile:
     counts = dict(zip((c.name for c in columns), replica.distinct_values, strict=False))
     counts |= {column.name: 2 for column in columns if column.type == "BOOLEAN"}
@@ -234,19 +234,27 @@ def _profile(replica: Replica, columns: Sequence[Column]) -> ShardProfile:
     return ShardProfile(replica.rows, distinct, _spans([replica], columns))
 
 
-def _spans(shards: Iterable[ShardSummary | Replica], columns: Sequence[Column]) -> dict[str, float]:
+def _spans(shards: Sequence[ShardSummary | Replica], columns: Sequence[Column]) -> dict[str, float]:
     """Return the seconds between the first and the last typical time of each time column."""
-    times = {column.name for column in columns if is_time(column)}
-    spans: dict[str, list[Span]] = {}
+    by_name = defaultdict(list)
     for shard in shards:
-        for stats in (one for one in shard.stats if one.name in times):
+        for stats in shard.stats:
+            by_name[stats.name].append((stats, shard.rows))
+    seconds = {}
+    for column in columns:
+        ticks, spans = ticks_of_column(column.type, own := by_name[column.name]), []
+        for stats, rows in own if ticks or Type.of(column.type).is_time else ():
             bounds = stats.outliers or stats
             with suppress(ValueError):  # A bound is unknown, or outside the years 1 to 9999.
-                first, last = (_microseconds(one or "") for one in (bounds.lower, bounds.upper))
-                spans.setdefault(stats.name, []).append(Span(first, last, shard.rows or 1))
-    typical = {name: typical_times(own) for name, own in spans.items()}
-    return {name: (last - first) / 1e6 for name, (first, last) in typical.items()}
+                first, last = (_microseconds(x or "", ticks) for x in (bounds.lower, bounds.upper))
+                spans.append(Span(first, last, rows or 1))
+        if spans:
+            first, last = typical_times(spans)
+            seconds[column.name] = (last - first) / 1e6
+    return seconds
 
 
-def _microseconds(bound: str) -> int:
+def _microseconds(bound: str, ticks: int) -> int:
+    if ticks:
+        return int(bound) * 10**6 // ticks
     return round(datetime.fromisoformat(bound).replace(tzinfo=UTC).timestamp() * 1e6)

@@ -25,7 +25,7 @@ from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.result_columns import ordered_by
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import OutputColumn
-from accel_dask.sql.compose import Sql, joined, plain, string
+from accel_dask.sql.compose import Sql, joined, number, plain, string
 from accel_dask.sql.constants import (
     CLOCK_KINDS,
     DATE,
@@ -173,15 +173,15 @@ def clock_template(
     values: Values,
     zones: Zones | None = None,
     routes: Sequence[DatasetRoute] = (),
-    is_ordinary: Callable[[DatasetRoute, int], bool] = lambda *_: False,
+    ordinary_ticks: Callable[[DatasetRoute, int], int] = lambda *_: 0,
     *,
     has_definitions: bool = False,
 ) -> ClockTemplate:
     """Compile the uses of the clock and of `zones` in `parsed`, a result of `parse_fingerprint`.
 
     `values` has the statement's literals, and `routes` has the route of each table if all are
-    known. `is_ordinary` tells whether the column with an index has only `ORDINARY_TIMES`. The
-    statement stays unchanged if a replacement would rename a result column.
+    known. `ordinary_ticks` returns the ticks per second of a column that has only `ORDINARY_TIMES`,
+    and else 0. The statement stays unchanged if a replacement would rename a result column.
 
     Raises:
         QueryError: If the statement cannot be bound to `routes`.
@@ -197,7 +197,7 @@ def clock_template(
     variants: list[list[_Period]] = (
         [[]] if zones and any(map(conversion_of, compiler.calls)) else []
     )
-    if has_functions and (periods := [*compiler.periods(zones, routes, is_ordinary)]):
+    if has_functions and (periods := [*compiler.periods(zones, routes, ordinary_ticks)]):
         variants.append(periods)
     for comparisons in variants:
         if (template := compiler.template(zones, comparisons)).sql not in (None, best.sql):
@@ -277,7 +277,7 @@ class _Compiler:
         self,
         zones: Zones | None,
         routes: Sequence[DatasetRoute],
-        is_ordinary: Callable[[DatasetRoute, int], bool],
+        ordinary_ticks: Callable[[DatasetRoute, int], int],
     ) -> Iterator[_Period]:
         """Yield the comparisons of a `TimeFunction` with constants, in WHERE and ON clauses."""
         names = bound(self._parsed, routes, has_definitions=True)
@@ -293,7 +293,7 @@ class _Compiler:
                 continue
             key = names.bindings.find(found.column)
             places = key[0].columns.get(key[1], OutputColumn()).copy_of if key else ()
-            if found.is_total or (places and all(is_ordinary(routes[t], c) for t, c in places)):
+            if found.is_total or {ordinary_ticks(routes[t], c) for t, c in places} == {found.ticks}:
                 column = plain(self._parsed.text[slice(*_span(found.column))])
                 terms = found.terms(comparison, operand, constants)
                 yield comparison, _Slot(index, 0, terms, column)
@@ -397,7 +397,9 @@ def _written(column: str, terms: Sequence[Term]) -> str:
 
 
 def time_literal(time: Constant) -> str:
-    """Return the SQL of a date or timestamp, with its type."""
+    """Return the SQL of a date or timestamp with its type, or that of a Unix time."""
+    if time.kind not in TIMES:
+        return number(int(time.value))
     return Sql("CAST({} AS {})", string(time_text(time)), time.kind.upper())
 
 

@@ -3,6 +3,7 @@
 A *threshold* is a rational number that lies between two values: `y >= 5` has the threshold
 `5 - EPSILON`, and `y > 5` has `5 + EPSILON`. Each operation maps a threshold of its result to the
 threshold of its operand at which the result crosses it. Times and intervals count in microseconds.
+The column can also be an integer that the expression converts to a time, as `to_timestamp(n)` does.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from accel_dask.sql.constants import (
     rounded_up,
     truncated,
     units_later,
+    unix_conversion_of,
 )
 from accel_dask.sql.date_numbers import DAYS, PART_NODES, WIDE_NUMBERS, first_day_from, numbering_of
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
@@ -59,6 +61,7 @@ _NUMBER_KINDS: Final = {
     types.Kind.NUMBER: EXACT,
 }
 _NUMBERS: Final = frozenset([INTEGER, EXACT, DOUBLE])
+_SIGNED: Final = frozenset([types.INTEGER, types.BIGINT])
 _MAX_DOUBLE_SECONDS: Final = 2**32
 """Up to this number of seconds, a double can tell two consecutive microseconds apart."""
 _MAX_STEPS, _MAX_DAYS = 32, 100_000
@@ -109,6 +112,7 @@ class Step(NamedTuple):
     can_overflow: bool = False
     is_identity: bool = False
     """Whether the result equals the operand for all `ORDINARY_TIMES` and all parameters."""
+    reads_unix_time: bool = False
 
 
 class Inverter:
@@ -135,7 +139,9 @@ class Inverter:
                 return None
             steps.append(step)
             node = step.operand
-        return steps if self.kind(node) in TIMES else None
+        conversions = sum(step.reads_unix_time for step in steps)
+        is_unix_time = conversions == 1 and self.kind(node) == INTEGER
+        return steps if is_unix_time or (self.kind(node) in TIMES and not conversions) else None
 
     def _step(self, node: exp.Expr) -> Step | None:
         found = numbering_of(node, self._date_part) if isinstance(node, exp.Add) else None
@@ -150,6 +156,10 @@ class Inverter:
             return None
         if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div | exp.IntDiv | exp.DateAdd):
             return self._arithmetic(node, operands[0], kind, inner)
+        if inner in {INTEGER, DOUBLE} and (unix := unix_conversion_of(node)):
+            is_valid = unix[0] == SECOND or self._names.type_of(unix[1]) in _SIGNED
+            step = Step(unix[1], partial(_before_unix_time, unix[0]), reads_unix_time=True)
+            return step if is_valid else None
         if inner in _NUMBERS:
             return _number_function(node, operands[0], kind, inner)
         if kind in TIMES and inner in TIMES:
@@ -323,7 +333,7 @@ class Inverter:
                 threshold = quotient * constant
             return _before_double(threshold) if kind == DOUBLE else threshold
 
-        can_overflow = inner not in TIMES and operator not in {exp.Div, exp.IntDiv}
+        can_overflow = inner not in TIMES and (is_sum or (operator is exp.Mul and kind != DOUBLE))
         step = Step(operand, inverse, is_decreasing, can_overflow=can_overflow)
         return step if is_supported else None
 
@@ -462,6 +472,13 @@ def _before_double(threshold: Fraction) -> Fraction:
     far = math.nextafter(near, math.inf if near < threshold else -math.inf)
     middle = (Fraction(near) + Fraction(far)) / 2
     return middle + (-EPSILON if float(middle) > threshold else EPSILON)
+
+
+def _before_unix_time(unit: int, threshold: Fraction, _: Values) -> Fraction:
+    """Invert a conversion to a time. Only seconds are given as a double."""
+    if unit == SECOND:
+        threshold = _before_double(_before_round(threshold, to_even=True))
+    return threshold / unit
 
 
 def _before_epoch(threshold: Fraction) -> Fraction:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from fractions import Fraction
 from functools import partial
+from itertools import dropwhile
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -23,6 +24,7 @@ from accel_dask.sql.constants import (
     DATE,
     DAY_MICROSECONDS,
     ORDERED_FORMATS,
+    SECOND,
     TIMES,
     Constant,
     Evaluator,
@@ -37,6 +39,7 @@ from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.rewrites.monotonic import (
     EPSILON,
     FROM,
+    INTEGER,
     INTERVAL,
     LIMITS,
     THROUGH,
@@ -71,6 +74,7 @@ _MIRRORED: Final[dict[type[exp.Expr], type[exp.Expr]]] = {
 }
 _MONTH: Final = 30 * DAY_MICROSECONDS
 """The length of a month in a comparison of intervals."""
+_SAMPLE_SECONDS: Final = 10**9
 _ISO: Final = "%Y-%m-%d %H:%M:%S.%f"
 _ONE: Final = Constant("integer", 1, 32)
 
@@ -97,6 +101,16 @@ class TimeFunction(NamedTuple):
     def is_total(self) -> bool:
         """Whether `terms` is also right if the column has times outside `ORDINARY_TIMES`."""
         return not self.is_text and all(step.is_total for step in self.steps)
+
+    @property
+    def ticks(self) -> int | None:
+        """The ticks per second that the function expects in its column, or None if unknown."""
+        inner = [one.inverse for one in dropwhile(lambda x: not x.reads_unix_time, self.steps)]
+        try:
+            ticks = inverted(inner, _SAMPLE_SECONDS * SECOND - EPSILON, ()) / _SAMPLE_SECONDS
+        except (ValueError, ArithmeticError):
+            return None
+        return round(ticks) or None
 
     def terms(
         self, comparison: exp.Expr, operand: exp.Expr, constants: Sequence[Evaluator]
@@ -246,7 +260,7 @@ def _terms(
             threshold = last + EPSILON if is_after else first - EPSILON
             at = math.ceil(inverted(inverses, threshold, values))
             at += -at % DAY_MICROSECONDS if kind == DATE else 0
-            if not is_in_calendar(at):
+            if not (0 <= at < 2**63 if kind == INTEGER else is_in_calendar(at)):
                 return None
             terms.append((">=" if is_lower is not is_decreasing else "<", Constant(kind, at)))
     except (ValueError, ArithmeticError):

@@ -108,7 +108,7 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
     """Verify a rollup's totals against the shard's rows, and return the rollup's row count.
 
     Raises:
-        ValidationFailed: If the totals differ.
+        ValidationFailed: If the totals differ or overflow.
     """
     name = quoted(table.table)
     exact = [
@@ -116,11 +116,17 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
     ]
     from_rows = ", ".join(_value(measure) for measure, _ in exact)
     from_groups = ", ".join(_reaggregate(measure, column) for measure, column in exact)
-    is_same, data, rollup, rows = connection.execute(
-        "SELECT a IS NOT DISTINCT FROM b, CAST(a AS VARCHAR), CAST(b AS VARCHAR), n FROM "
-        f"(SELECT row({from_rows}) AS a FROM main.data), "
-        f"(SELECT row({from_groups}) AS b, count(*) AS n FROM main.{name})"
-    ).fetchall()[0]
+    try:
+        is_same, data, rollup, rows = connection.execute(
+            "SELECT a IS NOT DISTINCT FROM b, CAST(a AS VARCHAR), CAST(b AS VARCHAR), n FROM "
+            f"(SELECT row({from_rows}) AS a FROM main.data), "
+            f"(SELECT row({from_groups}) AS b, count(*) AS n FROM main.{name})"
+        ).fetchall()[0]
+    except duckdb.OutOfRangeException:
+        raise ValidationFailed(
+            f"Rollup {table.name} cannot be built, because a sum over shard {shard} has more than "
+            "38 digits. Cast its argument to DOUBLE, or drop the rollup."
+        ) from None
     if not is_same:
         # Unlike the measures themselves, the column names contain no constants from queries.
         names = ", ".join(column.name.partition(":")[2] for _, column in exact)

@@ -16,10 +16,11 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.filters import Split, conjunct_literals
-from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.query_planner.prune.bounds import in_microseconds, unix_ticks, value_range
 from accel_dask.query_planner.rollup.stored import may_compute
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.constants import SECOND
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.lexer.fingerprint import Fingerprint
 from accel_dask.sql.rewrites.clock import (
@@ -39,8 +40,8 @@ from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones, Rules
 from flightsql_gateway.routing.pins import seen_by
 
 _NEVER: Final = dt.datetime.min  # noqa: DTZ901 - no statement reads it
-_Columns = list[tuple[str, str, bool]]
-"""The name and type of each column, and whether it is a time column that `is_ordinary`."""
+_Columns = list[tuple[str, str, int]]
+"""The name, the type and the `ordinary_ticks` of each column."""
 
 
 def utc_now() -> dt.datetime:
@@ -215,7 +216,7 @@ class _Compiler(NamedTuple):
         routes = _routes(tables, query.principal.tenant, self.table)
         try:
             template = clock_template(
-                parsed, values, self.zones.for_statement(), routes, is_ordinary,
+                parsed, values, self.zones.for_statement(), routes, ordinary_ticks,
                 has_definitions=query.is_rewritten,
             )  # fmt: skip
         except RulesUnavailable:  # A later statement tries again.
@@ -261,21 +262,24 @@ def _types(routes: Iterable[DatasetRoute]) -> dict[DatasetId, _Columns]:
 
 def _columns(route: DatasetRoute) -> _Columns:
     return [
-        (one.name, without_enums(one.type), Type.of(one.type).is_time and is_ordinary(route, index))
+        (one.name, without_enums(one.type), ordinary_ticks(route, index))
         for index, one in enumerate(route.columns)
     ]
 
 
-def is_ordinary(route: DatasetRoute, column: int) -> bool:
-    """Return whether statistics show that a time column has only `ORDINARY_TIMES`.
+def ordinary_ticks(route: DatasetRoute, column: int) -> int:
+    """Return the ticks per second of a time column if it has only `ORDINARY_TIMES`, and else 0.
 
-    Return False if a rollup has a dimension that is computed from the column, because such a rollup
-    can serve a condition on that expression, but not a range of the column.
+    Return 0 if a rollup has a dimension that is computed from the column, because such a rollup can
+    serve a condition on that expression, but not a range of the column.
     """
-    if may_compute(route, [route.columns[column].name]):
-        return False
-    bounds = value_range(route, column, range(len(route.shards)))
-    return bounds is not None and all(at in ORDINARY_TIMES for at in bounds)
+    own = route.columns[column]
+    ticks = SECOND if Type.of(own.type).is_time else unix_ticks(route, column)
+    if not ticks or may_compute(route, [own.name]):
+        return 0
+    if (bounds := value_range(route, column, range(len(route.shards)))) is None:
+        return 0
+    return ticks if all(x in ORDINARY_TIMES for x in in_microseconds(route, column, *bounds)) else 0
 
 
 def _check(

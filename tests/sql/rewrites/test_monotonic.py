@@ -16,7 +16,7 @@ from planning_gateway import PlanningGateway, planning_gateway
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.rewrites.clock import clock_template
-from flightsql_gateway.pipeline.translation.clock import is_ordinary
+from flightsql_gateway.pipeline.translation.clock import ordinary_ticks
 
 ANCHORS = [
     "1000-01-03", "1969-12-31 23:00", "1970-01-01", "2024-02-29", "2026-01-01", "2026-03-31 12:00",
@@ -106,7 +106,7 @@ def site() -> Iterator[Site]:
 def rewritten(site: Site, sql: str, **flags: bool) -> str:
     fingerprint, context = DUCKDB.fingerprint(sql), site.context
     parsed = parse_fingerprint(sql, fingerprint, context.tenant, context.quota)
-    best = clock_template(parsed, fingerprint.literals, None, [site.route], is_ordinary, **flags)
+    best = clock_template(parsed, fingerprint.literals, None, [site.route], ordinary_ticks, **flags)
     filled = (template.fill(fingerprint.literals, NOW) for template in best.alternatives())
     return next(filter(None, filled), sql)
 

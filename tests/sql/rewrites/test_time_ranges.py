@@ -14,7 +14,7 @@ from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.rewrites.clock import clock_template, may_have_constants
-from flightsql_gateway.pipeline.translation.clock import is_ordinary
+from flightsql_gateway.pipeline.translation.clock import ordinary_ticks
 
 CHANGES = {
     "America/New_York": ["2026-03-08 07:00", "2026-11-01 06:00"],
@@ -61,7 +61,7 @@ def rewritten(site: Site, sql: str) -> str:
     fingerprint, tenant, quota = DUCKDB.fingerprint(sql), site.context.tenant, site.context.quota
     parsed = parse_fingerprint(sql, fingerprint, tenant, quota)
     routes = [site.route] * len(parsed.tables)
-    best = clock_template(parsed, fingerprint.literals, duckdb_zones, routes, is_ordinary)
+    best = clock_template(parsed, fingerprint.literals, duckdb_zones, routes, ordinary_ticks)
     for template in best.alternatives():
         if filled := template.fill(fingerprint.literals, NOW):
             composed = template.composed(parsed, fingerprint.literals, NOW)

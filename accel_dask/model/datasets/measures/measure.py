@@ -36,7 +36,6 @@ from accel_dask.sql.types import (
     FLOAT,
     FLOATS,
     INTEGER,
-    Kind,
     Type,
     sum_type,
 )
@@ -62,9 +61,7 @@ _REGISTER_BITS: Final = 10
 _PREFIX: Final = "rollup:"
 """The prefix of measure column names. It keeps them distinct from source column names."""
 _MAX_SUMMED_DIGITS: Final = 26
-"""The maximum precision of a decimal column that a rollup can sum. At this precision, even the sum
-of a trillion values cannot overflow.
-"""
+"""Up to this precision, even the sum of a trillion values cannot overflow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,10 +235,10 @@ def bitmap_measures(argument: Expression, values: range = range(0)) -> tuple[Mea
     would be too large. Such a row contributes its value as its minimum instead.
 
     Raises:
-        UnsupportedExpression: If the argument is not an integer that fits in a BIGINT.
+        UnsupportedExpression: If the argument is not a whole number.
     """
     kind = argument.type
-    if kind.kind is not Kind.INTEGER or kind.name in {"", "UBIGINT", "HUGEINT", "UHUGEINT"}:
+    if not kind.is_whole:
         raise UnsupportedExpression(f"{BITMAP} is not supported for the type {kind.abbreviated}")
     return Measure(BITMAP, argument, values), Measure("min", argument)
 
@@ -273,7 +270,4 @@ def _refusal(measure: Measure) -> str:
         return ""
     if not kind.is_number:
         return "it is not a number"
-    # Only plain columns are checked. The dialect translators cast expressions to the widest type,
-    # so the type of an expression says nothing about the size of its values.
-    is_wide = kind.precision > _MAX_SUMMED_DIGITS and argument.operator == "COLUMN"
-    return "its sums may overflow" if is_wide or kind.name == "UHUGEINT" else ""
+    return "its sums are not exact" if kind.name == "UHUGEINT" else ""
