@@ -533,7 +533,7 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("parts", nargs="*", default=list(PARTS), metavar="PART")
     add("--baseline", type=lambda tree: Path(tree).resolve(), metavar="OTHER_TREE")
-    add("--schema", choices=SCHEMAS, default="sales", help="names, types and spellings")
+    add("--schema", choices=["sales", "trips"], default="sales", help="names, types and spellings")
     add("--rows", type=int, default=6_000_000)
     add("--data", type=Path, metavar="DIRECTORY", help="keep the generated data here for reuse")
     add("--seconds", type=float, default=16, help="length of each part's measurement")

@@ -1,11 +1,12 @@
-"""Present the generated sales under two schemas, so that no result depends on one spelling."""
+"""Present the generated sales under several schemas, so that no result depends on one spelling."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
 from typing import Final
 
@@ -26,7 +27,9 @@ class Schema:
 
     names: Mapping[str, str] = field(default_factory=dict)
     types: Mapping[str, str] = field(default_factory=dict)
-    spellings: Mapping[str, str] = field(default_factory=dict)
+    values: Mapping[str, str] = field(default_factory=dict)
+    """The SQL of the columns that a cast alone does not convert."""
+    spellings: Mapping[str, str | Callable[[re.Match[str]], str]] = field(default_factory=dict)
     """Regular expressions and their replacements."""
 
     def rename(self, sql: str) -> str:
@@ -40,10 +43,15 @@ class Schema:
 
     def convert(self, rows: duckdb.DuckDBPyRelation) -> duckdb.DuckDBPyRelation:
         columns = [
-            f"CAST({name} AS {self.types.get(name, kind)}) AS {self.rename(name)}"
+            f"CAST({self.values.get(name, name)} AS {self.types.get(name, kind)}) "
+            f"AS {self.rename(name)}"
             for name, kind in zip(rows.columns, rows.types, strict=True)
         ]
         return rows.project(", ".join(columns))
+
+
+def _unix_ms(day: str) -> int:
+    return 1000 * int(datetime.fromisoformat(f"{day}T00:00Z").timestamp())
 
 
 SCHEMAS: Final = {
@@ -69,6 +77,25 @@ SCHEMAS: Final = {
             r"(\w+) IN \(('\w+')\)": r"(\1 = \2)",
             r"(?<!OUTER) JOIN ": " INNER JOIN ",
             r" (FROM|WHERE|GROUP BY|ORDER BY) ": r"\n\1\n  ",
+        },
+    ),
+    # Warehouses such as Snowflake and BigQuery export their numbers with 38 digits.
+    "decimals": Schema(
+        types={
+            **dict.fromkeys(["order_id", "customer_id", "store_id", "quantity"], "DECIMAL(38, 0)"),
+            **dict.fromkeys(["price", "discount"], "DECIMAL(38, 9)"),
+        },
+    ),
+    "strings": Schema(
+        types={"customer_id": "VARCHAR"}, values={"customer_id": "md5(customer_id::VARCHAR)::UUID"}
+    ),
+    "unix": Schema(
+        types={"ts": "BIGINT"},
+        values={"ts": "epoch_ms(ts) + order_id % 1000"},
+        spellings={
+            r"sold_on (>=|<) DATE '([-\d]+)'": lambda found: f"ts {found[1]} {_unix_ms(found[2])}",
+            # With `to_timestamp`, plain DuckDB would spend most of its time on time zones.
+            r"\bsold_on\b": "(DATE '1970-01-01' + CAST(floor(ts / 86400000) AS INTEGER))",
         },
     ),
 }  # fmt: skip
