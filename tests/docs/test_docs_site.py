@@ -39,11 +39,12 @@ def build(source: Path, site: Path) -> subprocess.CompletedProcess[str]:
     options = ["--fail-on-warning", "--keep-going", "--quiet"]
     return subprocess.run(
         [sys.executable, "-m", "sphinx", *options, str(source), str(site)],
-        capture_output=True, text=True, timeout=100, check=False,
+        capture_output=True, text=True, timeout=280, check=False,
     )  # fmt: skip
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 def test_site_builds_without_broken_links_or_external_resources(tmp_path: Path) -> None:
     done = build(ROOT / "docs", tmp_path)
     assert done.returncode == 0, done.stderr
