@@ -500,11 +500,10 @@ def _as_double(number: _Advancing) -> _Advancing | None:
 
 def _quotient(number: _Advancing, divisor: int) -> _Advancing | None:
     """Evaluate a division of doubles. Each second must start at a whole number, which is exact."""
-    if number.unit < 1 or SECOND % number.unit or number.roundings > 1:
+    double = _as_double(number)
+    if double is None or SECOND % double.unit or double.roundings > 1:
         return None
-    return replace(
-        number, form="double", unit=number.unit * divisor, roundings=number.roundings + 1
-    )
+    return replace(double, unit=double.unit * divisor, roundings=double.roundings + 1)
 
 
 def _since_epoch(node: exp.Expr) -> tuple[int, exp.Expr] | None:

@@ -90,7 +90,8 @@ def has_period(node: Expression, route: DatasetRoute) -> bool:
 
     Such a constant is often the current time, so it changes from query to query.
     """
-    return any(_is_period(part, route.derive(unix_columns)) for part in node.walk())
+    unix = route.derive(unix_columns)
+    return any(_is_period(part, unix) for part in node.walk())
 
 
 def _is_period(node: Expression, unix: Set[str]) -> bool:

@@ -37,13 +37,14 @@ def with_outliers(
 def _with_unix_outliers(
     connection: duckdb.DuckDBPyConnection, value: str, kind: str, stats: ColumnStats
 ) -> ColumnStats:
-    if int(stats.upper or 0) < YEARS.start:
-        return stats
-    ((ticks,),) = connection.execute(
-        f"SELECT {by_unit(value, str)} FROM main.data WHERE {value} > 0 "  # noqa: S608 - quoted
-        "GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT 1"
-    ).fetchall()
-    if ticks is None:
+    lower, upper = int(stats.lower or 0), int(stats.upper or 0)
+    ticks = ticks_of_column(kind, [(stats, 1)])
+    if not ticks and upper >= YEARS.start:
+        ((ticks,),) = connection.execute(
+            f"SELECT {by_unit(value, str)} FROM main.data WHERE {value} > 0 "  # noqa: S608 - quoted
+            "GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT 1"
+        ).fetchall()
+    if not ticks or (upper - lower) * 10**6 < MIN_GAP * ticks:
         return stats
     found = _measured(connection, stats, value, f"{{}} * {1e6 / ticks:e}", "NULL", "NULL")
     return found if ticks_of_column(kind, [(found, 1)]) else stats
