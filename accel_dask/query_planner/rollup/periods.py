@@ -16,7 +16,7 @@ import datetime as dt
 import math
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec import Struct
 from sqlglot import exp
@@ -34,24 +34,15 @@ from accel_dask.query_planner.prune.bounds import bounds_of, unix_ticks, value_r
 from accel_dask.query_planner.prune.outliers import split_by, typical_range, whole_shards
 from accel_dask.query_planner.rollup.boundaries import Boundaries, bucket_start
 from accel_dask.query_planner.rollup.grains import ERA, BucketProof, TimeRange
+from accel_dask.query_planner.time_limits import Limit, first_beyond, limits_of
 from accel_dask.sql.bind.scans import EdgeBucket, Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import kind_of
 from accel_dask.sql.constants import (
-    DAY_MICROSECONDS,
     SECOND,
-    TIME_TYPES,
-    TIMES,
-    Evaluator,
-    conversion_of,
-    evaluator,
-    is_constant,
-    is_plain_type,
-    ranges_for,
 )
-from accel_dask.sql.nodes import conjuncts_of, has_only, names_in
-from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
-from accel_dask.sql.templates import SqlTemplate
+from accel_dask.sql.nodes import names_in
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Values
 from accel_dask.sql.types import TIMESTAMP, TIMESTAMP_NS, Type
 
@@ -62,38 +53,6 @@ _REGULAR_TIMES: Final = ERA, 32 * ERA
 _FLOAT_ERROR_SECONDS: Final = 512
 """A comparison with a FLOAT changes its result within this distance of its Unix time."""
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
-_IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
-    exp.GTE: (True, False),
-    exp.GT: (True, True),
-    exp.LT: (False, False),
-    exp.LTE: (False, True),
-}
-
-
-class _Operand(NamedTuple):
-    """A constant expression, compiled to compute its value and to print its SQL."""
-
-    value: Evaluator
-    sql: SqlTemplate
-
-
-class Limit(NamedTuple):
-    """A constant expression that a time column is compared with."""
-
-    is_after: bool
-    """Whether the comparison changes its result just after the constant, rather than at it.
-
-    For a column `t` and a constant `c`, this is True for `t <= c` and `t > c`. It is False for `t <
-    c` and `t >= c`.
-    """
-    is_lower: bool | None
-    """True if the constant is the start of the query's time range, and False if it is the end.
-
-    It is None unless the comparison is the WHERE clause or one of its AND terms. Elsewhere, such as
-    under OR, the comparison does not restrict the rows that the query reads.
-    """
-    operands: tuple[_Operand, ...]
-    """The constant, followed by the other end of a BETWEEN, whose type affects the comparison."""
 
 
 class Cut(Struct, frozen=True):
@@ -163,7 +122,7 @@ class TimeUses:
 
     def _limits_of(self, column: exp.Column) -> tuple[Limit, ...] | None:
         if id(column) not in self._limits:
-            self._limits[id(column)] = _limits_of(column, self._text, self._names)
+            self._limits[id(column)] = limits_of(column, self._text, self._names)
         return self._limits[id(column)]
 
     def _needs_no_edge(self, column: exp.Column, grain: str) -> bool:
@@ -230,7 +189,7 @@ class Period:
         # Microseconds suffice, because a rollup keeps the exact times of a bucket's last one.
         self._limit_type = TIMESTAMP.name if self._has_nanoseconds else self._type
         kind = kind_of(Type.of(self._limit_type))
-        self._ends = [(limit, _first_beyond(kind, limit, values)) for limit in limits]
+        self._ends = [(limit, first_beyond(kind, limit, values)) for limit in limits]
         self._cuts: dict[tuple[str, TimeRange | None], Cut] = {("", None): _UNCUT}
         start, end = -math.inf, math.inf
         for limit, at in self._ends:
@@ -342,87 +301,6 @@ class Period:
             else:
                 selected += rows
         return selected / total if total else 1.0
-
-
-def _first_beyond(kind: str, limit: Limit, values: Values) -> int | None:
-    """Return the earliest time at which the comparison with `limit` changes its result.
-
-    For example, on a DATE column, this is March 1 for `d < '2025-03-01'`, and March 2 for `d <=
-    '2025-03-01'`. The time is always a value that the column's `kind` of type can represent. Return
-    None if the limit cannot be computed.
-    """
-    known = [constant for operand in limit.operands if (constant := operand.value(values))]
-    ranges = ranges_for(kind, 0, known) if len(known) == len(limit.operands) else None
-    if not ranges:
-        return None
-    if kind == "integer":
-        low, high = ranges[0]
-        if isinstance(low, str) or low != high:
-            return None
-        return math.floor(low) + 1 if limit.is_after else math.ceil(low)
-    at = int(ranges[0][0])
-    step = DAY_MICROSECONDS if kind == "date" else 1
-    return at - at % step + (step if limit.is_after or at % step else 0)
-
-
-def _limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Limit, ...] | None:
-    """Return the constants that `column` is compared with.
-
-    Return None if `column` is not the operand of a range comparison with constants.
-    """
-    node: exp.Expr = column
-    is_unix = names.type_of(column).name in UNIX_TYPES
-    keeps_value = _keeps_integer if is_unix else _keeps_time
-    while node.parent is not None and keeps_value(node.parent):
-        node = node.parent
-    comparison = node.parent
-    ends: list[tuple[bool, bool, tuple[exp.Expr, ...]]]
-    if isinstance(comparison, exp.Between) and has_only(comparison, "this", "low", "high"):
-        low, high = comparison.args["low"], comparison.args["high"]
-        ends = [(False, True, (low, high)), (True, False, (high, low))]
-    elif type(comparison) in _IS_LOWER_AND_AFTER:
-        assert comparison is not None
-        is_lower, is_after = _IS_LOWER_AND_AFTER[type(comparison)]
-        if comparison.this is node:
-            ends = [(is_after, is_lower, (comparison.expression,))]
-        else:
-            ends = [(not is_after, not is_lower, (comparison.this,))]
-    else:
-        return None
-    if not all(is_constant(nodes[0]) and text.span(nodes[0]) for _, _, nodes in ends):
-        return None
-    # A string or a parameter would be read as the type of the cast, instead of the column's.
-    kinds = {kind_of(names.type_of(nodes[0])) for _, _, nodes in ends}
-    if node.unnest() is not column and not kinds <= ({"double"} if is_unix else TIMES):
-        return None
-    select = column.find_ancestor(exp.Select)
-    where = select.args.get("where") if select is not None else None
-    filters = where is not None and any(part is comparison for part in conjuncts_of(where.this))
-    printer = SplicedText(text.parsed, parameter_edits(text.parsed))
-    return tuple(
-        Limit(is_after, is_lower if filters else None, tuple(_operand(n, printer) for n in nodes))
-        for is_after, is_lower, nodes in ends
-    )
-
-
-def _keeps_time(node: exp.Expr) -> bool:
-    """Return whether `node` changes at most the type of a time, given that executors run in UTC."""
-    if isinstance(node, exp.Cast):
-        return is_plain_type(node.to, TIME_TYPES)
-    zone, _ = conversion_of(node) or ("", None)
-    return zone.upper() == "UTC" or isinstance(node, exp.Paren)
-
-
-def _keeps_integer(node: exp.Expr) -> bool:
-    """Return whether `node` does no more to an integer than a comparison with a DOUBLE does."""
-    is_cast = isinstance(node, exp.Cast) and node.to.this is exp.DType.DOUBLE
-    return is_cast or isinstance(node, exp.Paren)
-
-
-def _operand(node: exp.Expr, text: SplicedText) -> _Operand:
-    span = text.span(node)
-    assert span is not None
-    return _Operand(evaluator(node), SqlTemplate.parse(text.cut(*span)))
 
 
 def column_grains(route: DatasetRoute, column: int) -> tuple[str, ...]:

@@ -25,8 +25,9 @@ from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.plan import Miss, PlanContext
 from accel_dask.query_planner.rollup.grains import TimeRange
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
-from accel_dask.query_planner.rollup.periods import Cut, Limit, Period, era
+from accel_dask.query_planner.rollup.periods import Cut, Period, era
 from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, rollups_of
+from accel_dask.query_planner.time_limits import Limit
 from accel_dask.sql.bind.scans import Edges, Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
