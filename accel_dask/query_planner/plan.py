@@ -117,6 +117,8 @@ class Verdict(Struct, frozen=True, kw_only=True):
     """
     reason: str = ""
     clause: str = ""
+    is_small: bool = False
+    """Whether the query is one SELECT that applies only cheap expressions to one small table."""
 
     @property
     def is_bounded(self) -> bool:

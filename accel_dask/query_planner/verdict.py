@@ -7,22 +7,39 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, cached_property
 from typing import Any, Final
 
 from sqlglot import exp
 
+from accel_dask.model.tenant import MIB
 from accel_dask.query_planner.plan import Series, Verdict
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.calls import calls_in, returns_rows
+from accel_dask.sql.calls import calls_in, is_simple_in_filter, returns_rows
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
+from accel_dask.sql.functions.records import Group
+from accel_dask.sql.functions.table import REPEATABLE, names_where
 from accel_dask.sql.nodes import GROUPING_SETS, count_of, own_nodes
+from accel_dask.sql.tree import called
 
 _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""
 _MAX_DEPTH: Final = 64
+SMALL_ROWS: Final = 122_880
+"""The rows in one of DuckDB's row groups, which is the unit of a parallel scan."""
+_SMALL_BYTES: Final = 16 * MIB
+_CHEAP_NODES: Final = frozenset(
+    [
+        exp.Alias, exp.Star, exp.Group, exp.Having, exp.Order, exp.Ordered, exp.Limit, exp.Offset,
+        exp.Filter, exp.Case, exp.If, exp.Nullif, exp.Add, exp.Sub, exp.Mul, exp.Div, exp.IntDiv,
+        exp.Mod, exp.Interval, exp.AtTimeZone, exp.Placeholder,
+    ]
+)  # fmt: skip
+_CHEAP_CALLS: Final = REPEATABLE & names_where(
+    lambda row: row.group in {Group.NUMBERS, Group.TIMES} or row.rollup
+)
 
 
 class _Unbounded(Exception):
@@ -39,6 +56,7 @@ class Estimator:
 
     def __init__(self, names: Names) -> None:
         self._shape = _shape(set(map(type, names.parsed.nodes)))
+        self._nodes = names.parsed.nodes
         bounds = _Bounds(names)
         self._bound, self._ctes = bounds.of(names.parsed.tree, 0), bounds.ctes
 
@@ -71,7 +89,29 @@ class Estimator:
             result_rows=result_rows,
             reason=reason,
             clause=clause,
+            is_small=len(scans) == 1 and is_small(scans[0]) and self._needs_no_optimizer,
         )
+
+    @cached_property
+    def _needs_no_optimizer(self) -> bool:
+        """Whether the statement is safe to run as written, also with a plan that has run before.
+
+        The optimizer keeps an expression away from rows that a filter or a LIMIT removes, so no
+        expression may be expensive. DuckDB 2.0.1 cannot run the plans of some joins twice.
+        """
+        kinds = [*map(type, self._nodes)]
+        if exp.Join in kinds or kinds.count(exp.Select) != 1:
+            return False
+        return all(
+            type(node) in _CHEAP_NODES or is_simple_in_filter(node) or called(node) in _CHEAP_CALLS
+            for node in self._nodes
+        )
+
+
+def is_small(scan: Scan) -> bool:
+    """Return whether reading all rows of `scan` costs about as much as planning a statement."""
+    has_few_rows = scan.rows is not None and scan.rows <= SMALL_ROWS
+    return has_few_rows and scan.source_bytes <= _SMALL_BYTES and not scan.edges
 
 
 _WORK: Final[tuple[tuple[str, tuple[type[exp.Expr], ...]], ...]] = (

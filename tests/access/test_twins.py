@@ -65,6 +65,7 @@ REWRITES = {
     "series: a limit on a series": r"if\(EXISTS \(FROM range",
     "physical: several shards": r"UNION ALL SELECT .* FROM \"?s_",
     "route: cold shards": r"of them cold",
+    "distribute/period_literals: a typed limit": r"[ (]day [<>]=? CAST\('20[^']+' AS DATE\)",
     "distribute/ranges: a bitmap": r"bitstring_agg",
     "distribute/ranges: a hint for a time zone": r"' = '' THEN NULL ELSE timezone",
     "distribute/sorts: the end of a sorted list": r"accel:suffix",
@@ -253,6 +254,17 @@ def test_twins_agree_on_statements_in_several_rounds(twins: Twins) -> None:
     assert not findings.differences
     applied = {name.partition(":")[0] for name, _ in findings.rewrites}
     assert applied >= {"distribute/computed", "distribute/aliases"}
+
+
+def test_twins_agree_on_periods_of_small_tables(twins: Twins) -> None:
+    """The hidden rows decide whether a table is small, and whether it gets generic plans."""
+    sql = "SELECT count(*) AS n, max(fee) AS m FROM {} t WHERE day {}"
+    limits = [f"> '2026-0{month}-10'" for month in range(1, 10)]
+    limits += ["< DATE '2025-09-01' + 3", ">= DATE '2026-01-01' + 2147483647", "< '2026-02-30'"]
+    statements = (sql.format(table, limit) for table in ("visits", "notes") for limit in limits)
+    findings = compare(twins, requests_for(statements))
+    assert not findings.differences, "\n".join(findings.differences)
+    assert {side for name, side in findings.rewrites if "period_literals" in name} == {0, 1}
 
 
 def test_twins_agree_on_subqueries_that_are_pulled_up(twins: Twins) -> None:

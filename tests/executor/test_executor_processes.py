@@ -58,6 +58,7 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.executor.confinement.landlock import landlock_version
+from accel_dask.executor.confinement.limits import ENGINE_STACK_BYTES
 from accel_dask.executor.spec import ColdShard
 from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
@@ -800,3 +801,29 @@ def test_quota_defaults_start_an_executor(site: Site) -> None:
     executor = site.launch(quota=Quota())
     assert site.count(executor) == ROWS
     executor.kill()
+
+
+def large_stacks(process: psutil.Process) -> int:
+    """Return the number of blocked threads whose stack is large enough for a deep plan."""
+    stacks = [
+        [int(address, 16) for address in mapping.addr.split("-")]
+        for mapping in process.memory_maps(grouped=False)
+        if mapping.size >= ENGINE_STACK_BYTES
+    ]
+    count = 0
+    for file in Path(f"/proc/{process.pid}/task").glob("*/syscall"):
+        with contextlib.suppress(OSError, IndexError):  # The thread has exited, or is running.
+            pointer = int(file.read_text().split()[-2], 16)
+            count += any(start <= pointer < end for start, end in stacks)
+    return count
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="Only root can read another process's registers.")
+def test_restarted_worker_has_a_large_stack(site: Site) -> None:
+    executor, sql = site.launch(), f"SELECT count(*) FROM {site.table}"
+    process = psutil.Process(executor.pid)
+    for _ in range(3):
+        ask(executor, sql, site.shard, is_small=True)
+    without_worker = max(large_stacks(process) for _ in range(20))
+    ask(executor, sql, site.shard)
+    wait_until(lambda: large_stacks(process) > without_worker, 10)

@@ -7,12 +7,13 @@ import ctypes
 import os
 import resource
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from accel_dask.errors import ExecutorUnavailable
 from accel_dask.model.tenant import MIB
+from accel_dask.system.syscall import LIBC
 
 OOM_SCORE_ADJ = 600
 """The OOM score adjustment of an executor.
@@ -97,13 +98,29 @@ def virtual_bytes() -> int:
 def set_stack_size(size: int) -> None:
     """Set the stack size in bytes for new Python and DuckDB threads."""
     threading.stack_size(size)
-    with contextlib.suppress(OSError, AttributeError):  # Not every C library has this call.
-        libc = ctypes.CDLL(None)
-        attributes = (ctypes.c_byte * _PTHREAD_ATTR_BYTES)()
-        libc.pthread_attr_init(attributes)
-        libc.pthread_attr_setstacksize(attributes, ctypes.c_size_t(size))
-        libc.pthread_setattr_default_np(attributes)
-        libc.pthread_attr_destroy(attributes)
+    _swap_native_stack_size(size)
+
+
+@contextlib.contextmanager
+def native_stack_size(size: int) -> Iterator[None]:
+    """Give `size` bytes of stack to the threads that DuckDB starts during the `with` block."""
+    usual = _swap_native_stack_size(size)
+    try:
+        yield
+    finally:
+        _swap_native_stack_size(usual)
+
+
+def _swap_native_stack_size(size: int) -> int:
+    """Set the C library's default stack size, and return the previous one."""
+    attributes, previous = (ctypes.c_byte * _PTHREAD_ATTR_BYTES)(), ctypes.c_size_t()
+    with contextlib.suppress(AttributeError):  # Not every C library has these calls.
+        LIBC.pthread_getattr_default_np(attributes)
+        LIBC.pthread_attr_getstacksize(attributes, ctypes.byref(previous))
+        LIBC.pthread_attr_setstacksize(attributes, ctypes.c_size_t(size))
+        LIBC.pthread_setattr_default_np(attributes)
+        LIBC.pthread_attr_destroy(attributes)
+    return previous.value
 
 
 def _prefer_as_oom_victim() -> int | None:

@@ -66,10 +66,15 @@ class PooledConnection:
 
     def close(self) -> None:
         """Cancel any unread result and close the connection."""
-        with contextlib.suppress(duckdb.Error):
-            self.cursor.abort()
-        with contextlib.suppress(duckdb.Error):
-            self.cursor.close()
+        close_cursor(self.cursor)
+
+
+def close_cursor(cursor: duckdb.DuckDBPyConnection) -> None:
+    """Cancel any unread result of `cursor`, and close it."""
+    with contextlib.suppress(duckdb.Error):
+        cursor.abort()
+    with contextlib.suppress(duckdb.Error):
+        cursor.close()
 
 
 class ConnectionPool:

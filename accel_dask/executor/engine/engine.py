@@ -7,20 +7,21 @@ import pkgutil
 import threading
 import time
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 import duckdb
 
-from accel_dask.errors import AccelError, ShardDamaged, ValidationFailed
+from accel_dask.errors import AccelError, MemoryLimit, ShardDamaged, ValidationFailed
 from accel_dask.executor.engine.batches import SentSchemas
 from accel_dask.executor.engine.connections import ConnectionPool
 from accel_dask.executor.engine.cpu_time import CpuMeter
 from accel_dask.executor.engine.errors import clean_text, kind_of, may_be_broken, translate
+from accel_dask.executor.engine.generic_plans import GenericPlans
 from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.executor.engine.threads import EngineThreads, share_cpu
 from accel_dask.executor.engine.watchdog import Watchdog
+from accel_dask.executor.engine.workers import Workers
 from accel_dask.executor.engine.zone_offsets import ZoneOffsets
 from accel_dask.executor.parts.inputs import Peers
 from accel_dask.executor.spec import ExecutorSpec
@@ -45,9 +46,9 @@ SETTINGS: Final = (
 )
 LOCK: Final = (
     "enable_external_access=false",
-    # The executor changes these settings to profile a query. Tenants cannot change them, because
-    # tenants may only run SELECT.
-    "allowed_configs=['enable_profiling', 'tracked_metrics']",
+    # The executor changes these settings to profile a query and to speed up small ones. Tenants
+    # cannot change them, because tenants may only run SELECT.
+    "allowed_configs=['enable_profiling', 'tracked_metrics', 'enable_optimizer', 'threads']",
     "lock_configuration=true",
 )
 
@@ -93,6 +94,8 @@ class Engine:
         self.part_threads = EngineThreads(spec.tenant, "query parts", count, None, reserve)
         self.peers = Peers(spec.tenant, quota, spec.secrets.decoded_keys())
         self.connections = ConnectionPool(self.cursor)
+        self.workers = Workers(self.cursor, quota.threads)
+        self.generic_plans = GenericPlans(self.cursor, quota.executor_memory_bytes)
         self.zone_offsets = ZoneOffsets(self.cursor)
         self.sent_schemas = SentSchemas()
         self.cpu = CpuMeter()
@@ -101,9 +104,13 @@ class Engine:
             on_stuck,
             cpu=self.cpu,
             die_frozen=die_frozen,
-            on_tick=partial(share_cpu, (self.threads, self.part_threads)),
+            on_tick=self._on_tick,
         )
         self._on_stuck = on_stuck
+
+    def _on_tick(self) -> None:
+        share_cpu((self.threads, self.part_threads))
+        self.generic_plans.interrupt_slow()
 
     def _attach_all(self) -> None:
         for shard_id in self.shard_ids:
@@ -208,7 +215,10 @@ class Engine:
         """Convert a DuckDB error to an `AccelError`. Exit the executor if DuckDB is broken."""
         if may_be_broken(error) and not self._is_healthy():
             self._on_stuck(f"the DuckDB instance of tenant {self.spec.tenant} is broken: {error}")
-        return translate(error, self.spec.tenant, self.spec.quota)
+        translated = translate(error, self.spec.tenant, self.spec.quota)
+        if isinstance(translated, MemoryLimit):
+            self.generic_plans.clear()
+        return translated
 
     def _is_healthy(self) -> bool:
         try:
@@ -226,4 +236,5 @@ class Engine:
         self.part_threads.close()
         self.peers.close()
         self.connections.close()
+        self.generic_plans.clear()
         self._database.close()

@@ -38,11 +38,13 @@ from accel_dask.executor.engine.connections import ConnectionPool, PooledConnect
 from accel_dask.executor.engine.counting import enable_profiling, read_profile
 from accel_dask.executor.engine.cpu_time import CpuAccount, CpuMeter
 from accel_dask.executor.engine.errors import is_duckdb_error
+from accel_dask.executor.engine.generic_plans import GenericPlans
 from accel_dask.executor.engine.parameters import bind_values
 from accel_dask.executor.engine.statement import check_select
 from accel_dask.executor.engine.streaming import open_stream
 from accel_dask.executor.engine.threads import EngineThread, EngineThreads
 from accel_dask.executor.engine.watchdog import StopReason, Watchdog
+from accel_dask.executor.engine.workers import Workers
 from accel_dask.executor.engine.zone_offsets import ZoneOffsets
 from accel_dask.executor.parts.gathered import Inputs, InputStats
 from accel_dask.executor.parts.inputs import Fetch, Peers
@@ -61,6 +63,8 @@ class QueryEngine(Protocol):
     threads: EngineThreads
     part_threads: EngineThreads
     connections: ConnectionPool
+    generic_plans: GenericPlans
+    workers: Workers
     zone_offsets: ZoneOffsets
     sent_schemas: SentSchemas
     peers: Peers
@@ -124,6 +128,7 @@ class RunningQuery:
         """Held while DuckDB is working on this query."""
         self._threads: Final = engine.part_threads if ticket.is_part else engine.threads
         self._changes_connection = ticket.measure or ticket.describe_only
+        self._is_small: Final = ticket.is_small and not ticket.measure and engine.spec.cold is None
         self._pending: deque[pa.RecordBatch] = deque()
         self._cpu: Final = CpuAccount()
         self._inputs: Final = Inputs(engine.peers.memory)
@@ -397,6 +402,7 @@ class RunningQuery:
             values = [None] * statement.parameters
         self._changes_connection |= statement.changes_connection
         self._connection = self._engine.connections.acquire(self._inputs.tables)
+        self._engine.workers.begin(is_small=self._is_small)
         cursor = self._connection.cursor
         if ticket.measure:
             enable_profiling(cursor)
@@ -450,8 +456,11 @@ class RunningQuery:
 
     def _execute(self, cursor: duckdb.DuckDBPyConnection, values: list[Any] | None) -> None:
         sql = self._engine.zone_offsets.expand(self._ticket.sql)
-        rows = READ_ELEMENTS if "unnest" in sql.lower() else READ_ROWS
-        self._reader, types = open_stream(cursor, sql, values, rows)
+        if self._is_small and (result := self._engine.generic_plans.run(sql, cursor)):
+            self._reader, types = result.rows.to_reader(), result.types
+        else:
+            rows = READ_ELEMENTS if "unnest" in sql.lower() else READ_ROWS
+            self._reader, types = open_stream(cursor, sql, values, rows)
         self._sent = self._sent_schema(self._reader.schema, types)
         self._compute()
 
@@ -529,6 +538,7 @@ class RunningQuery:
                 self._engine.connections.release(connection)
             else:
                 connection.close()
+            self._engine.workers.end()
 
 
 def _start_thread(work: Callable[[], None]) -> bool:

@@ -164,6 +164,8 @@ class Ticket(Struct, frozen=True, kw_only=True):
     """The maximum CPU time, or 0 to use the executor's quota."""
     measure: bool = False
     """Whether DuckDB measures scanned rows and peak memory, which costs about 0.3 ms."""
+    is_small: bool = False
+    """Whether `sql` may run on one thread and without DuckDB's optimizer; see `Verdict`."""
     max_batch_bytes: int = 2 * 1024 * 1024
     describe_only: bool = False
     """Whether the executor only binds the query and returns its schema, with no rows."""

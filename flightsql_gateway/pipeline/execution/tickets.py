@@ -55,6 +55,7 @@ def ticket_of(  # noqa: PLR0913 - one for each part of a ticket
         max_result_bytes=limits.max_result_bytes,
         max_cpu_ms=limits.max_cpu_ms,
         measure=is_worth_counting(plan),
+        is_small=plan.verdict.is_small and not fragment.inputs,
         describe_only=describe_only,
         is_background=is_background,
         executors=tuple(map(_INCARNATION, fragment.candidates)),
