@@ -32,13 +32,15 @@ def conditions_of(clause: exp.Expr) -> list[exp.Expr]:
     return conjuncts_of(condition) if condition is not None else []
 
 
-def flat(node: exp.Expr, connector: type[exp.Connector]) -> list[exp.Expr]:
+def flat(
+    node: exp.Expr, connector: type[exp.Connector], *, keeps_parentheses: bool = False
+) -> list[exp.Expr]:
     """Flatten a chain such as `a AND b AND c` into its operands, without using recursion."""
     found: list[exp.Expr] = []
     pending = [node]
     while pending:
         part = pending.pop()
-        if isinstance(part, exp.Paren):
+        if isinstance(part, exp.Paren) and not keeps_parentheses:
             pending.append(part.this)
         elif type(part) is connector and has_only(part, "this", "expression"):
             pending += (part.expression, part.this)

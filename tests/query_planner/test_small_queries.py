@@ -116,20 +116,40 @@ def test_printed_limits_select_the_same_rows(kind: str) -> None:
         *(f"ts {sign} {limit}" for sign in operators for limit in LIMITS),
         *(f"({limit}) {sign} (ts)" for sign in operators for limit in LIMITS),
         *(f"ts BETWEEN {low} AND {high}" for low, high in itertools.product(LIMITS, LIMITS[::2])),
+        *(f"(kind < 3 OR kind > 4) AND ({limit} > ts AND NOT kind = 1)" for limit in LIMITS),
+        *(f"ts <= {limit} AND kind > 2 AND ts > DATE '2025-01-01'" for limit in LIMITS),
+        *(f"kind>2 AND({limit}<ts)AND(ts)BETWEEN'2025-01-01'AND'2025-01-03'" for limit in LIMITS),
+        *(f"kind = 9 OR ts <= {limit} AND kind > 2" for limit in LIMITS),
     ]
     printed = [printed_condition(condition, context) for condition in conditions]
     assert sum(f"' AS {kind})" in one for one in printed) > len(conditions) / 3
     with duckdb.connect() as plain:
         plain.execute("SET TimeZone = 'UTC'")
-        plain.execute(f"CREATE TABLE events AS SELECT unnest(?)::{kind} AS ts", [TIMES])
+        columns = f"unnest(?)::{kind} AS ts, unnest(range({len(TIMES)})) AS kind"
+        plain.execute(f"CREATE TABLE events AS SELECT {columns}", [TIMES])
         for both in zip(conditions, printed, strict=True):
             expected, found = (
-                plain.sql(f"SELECT rowid FROM events WHERE {one}").fetchall() for one in both
+                plain.sql(f"SELECT kind FROM events WHERE {one}").fetchall() for one in both
             )
             assert found == expected, both
 
 
 def test_only_a_small_table_gets_literals() -> None:
     condition = "ts <= DATE '2025-01-01' + INTERVAL '36 hours'"
-    assert printed_condition(condition, context_of(ts="DATE")) == "ts <= CAST('2025-01-02' AS DATE)"
+    assert printed_condition(condition, context_of(ts="DATE")) == "ts < CAST('2025-01-03' AS DATE)"
     assert printed_condition(condition, context_of(ts="DATE", rows=10**6)) == condition
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "ts >= DATE '2025-01-02' AND ts < DATE '2025-01-09' AND kind > 1",
+        "ts BETWEEN '2025-01-02' AND '2025-01-08' AND kind > 1",
+        "((DATE '2025-01-09' > (ts)) AND (DATE '2025-01-01' + 1 <= ts)) AND kind > 1",
+        "ts > TIMESTAMP '2025-01-01 10:30' AND ts <= make_date(2025, 1, 8) AND kind > 1",
+    ],
+)
+def test_spellings_of_a_period_are_printed_alike(condition: str) -> None:
+    assert printed_condition(condition, context_of(ts="DATE")) == (
+        "ts >= CAST('2025-01-02' AS DATE) AND ts < CAST('2025-01-09' AS DATE) AND kind > 1"
+    )

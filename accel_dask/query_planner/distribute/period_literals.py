@@ -1,63 +1,95 @@
-"""Prints the limits of a small table's period as literals of its time column's type.
+"""Prints the period of a query on a small table in one form, however the user has written it.
 
-On a small table, an executor reuses one plan for all periods. It can do so only if their limits are
-literals, and the plan is fast only if it need not convert the column for the comparison.
+On a small table, an executor reuses one plan for the statements that differ only in their literals.
+That plan is fast only if it need not convert the time column for the comparison.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import groupby
+from typing import NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.query_planner.distribute.ranges import editable_span
 from accel_dask.query_planner.distribute.templates import Placeholders, Run
 from accel_dask.query_planner.time_limits import Limit, first_beyond, limits_of
 from accel_dask.query_planner.verdict import is_small
-from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import kind_of
-from accel_dask.sql.constants import DAY_MICROSECONDS, calendar_day, datetime_of, is_in_calendar
-from accel_dask.sql.nodes import conjuncts_of, unparenthesized
+from accel_dask.sql.constants import calendar_day, datetime_of, is_in_calendar
+from accel_dask.sql.nodes import conjuncts_of, flat, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit
 from accel_dask.sql.types import DATE, NATIVE_TIMES, Type
 
 
-def literal_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
-    """Yield an edit for each constant that WHERE compares a time column with."""
-    where = names.parsed.tree.args.get("where")
+class _Bound(NamedTuple):
+    """The start or the end of a period."""
+
+    comparison: str
+    """The SQL before the value: the column, and either `>=` or `<`."""
+    type: Type
+    limit: Limit
+
+
+def period_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
+    """Yield edits that print a period in WHERE as `column >= start AND column < end`."""
+    select = names.parsed.tree
+    where = select.args.get("where") if isinstance(select, exp.Select) else None
     if where is None or len(names.scans) != 1 or names.parsed.marks:
         return
-    for condition in conjuncts_of(where.this):
-        operands = [*condition.iter_expressions()]
-        columns = [one for one in map(unparenthesized, operands) if isinstance(one, exp.Column)]
-        source = names.table_column(columns[0]) if len(columns) == 1 else None
-        if source is None or (kind := Type.of(source[1].type)) not in NATIVE_TIMES:
+    found = {id(one): _bounds(one, text, names) for one in conjuncts_of(where.this)}
+    for operands in _adjacent(where.this, lambda one: bool(found[id(one)])):
+        first, last = text.span(operands[0]), text.span(operands[-1])
+        if not (first and last) or any(e.start < last[1] and e.end > first[0] for e in text.edits):
             continue
-        constants = [one for one in operands if unparenthesized(one) is not columns[0]]
-        if all(_is_literal(one, kind) for one in constants):
-            continue
-        limits = limits_of(columns[0], text, names) or ()
-        spans = [*filter(None, (editable_span(limit.operands[0].node, text) for limit in limits))]
-        # The operands of BETWEEN determine each other's type, so all of them change or none does.
-        if len(spans) == len(constants):
-            for limit, (start, end) in zip(limits, spans, strict=True):
-                sql = placeholders.add(partial(_sql, limit, kind))
-                yield Edit(start=start, end=end, replacement=sql)
+        (start, _), (_, end) = first, last
+        bounds = [bound for one in operands for c in conjuncts_of(one) for bound in found[id(c)]]
+        bounds.sort(key=lambda bound: not bound.limit.is_lower)
+        sql = placeholders.add(partial(_period, bounds, SqlTemplate.parse(text.text[start:end])))
+        # In `WHERE(...)`, the column's name must not touch the keyword.
+        space = " " if text.text[start - 1].isalpha() else ""
+        yield Edit(start=start, end=end, replacement=space + sql)
 
 
-def _is_literal(node: exp.Expr, kind: Type) -> bool:
-    node = unparenthesized(node)
-    return type(node) is exp.Cast and node.this.is_string and declared_type(node.to) == kind
+def _adjacent(root: exp.Expr, is_bound: Callable[[exp.Expr], bool]) -> Iterator[list[exp.Expr]]:
+    """Yield each series of adjacent operands of AND that consist only of bounds."""
+    pending = [root]
+    while pending:
+        operands = flat(pending.pop(), exp.And, keeps_parentheses=True)
+        for is_period, some in groupby(operands, lambda one: all(map(is_bound, conjuncts_of(one)))):
+            if is_period:
+                yield [*some]
+            else:
+                pending += [one.this for one in some if isinstance(one, exp.Paren)]
 
 
-def _sql(limit: Limit, kind: Type, run: Run) -> str:
-    """Return a value of type `kind` for which the comparison has the same result as for `limit`."""
-    at = first_beyond(kind_of(kind), limit, run.values) if is_small(run.scans[0]) else None
-    if at is not None:
-        at -= limit.is_after * (DAY_MICROSECONDS if kind == DATE else 1)
-    if at is None or not is_in_calendar(at):
-        return limit.operands[0].sql.fill(run.values)
-    return f"CAST('{calendar_day(at) if kind == DATE else datetime_of(at)}' AS {kind})"
+def _bounds(condition: exp.Expr, text: SplicedText, names: Names) -> list[_Bound]:
+    """Return the bounds that `condition` consists of, or none if it is another condition."""
+    operands = map(unparenthesized, condition.iter_expressions())
+    columns = [one for one in operands if isinstance(one, exp.Column)]
+    source = names.table_column(columns[0]) if len(columns) == 1 else None
+    if source is None or (kind := Type.of(source[1].type)) not in NATIVE_TIMES:
+        return []
+    if (span := text.span(columns[0])) is None:
+        return []
+    return [
+        _Bound(f"{text.text[slice(*span)]} {'>=' if limit.is_lower else '<'}", kind, limit)
+        for limit in limits_of(columns[0], text, names) or ()
+    ]
+
+
+def _period(bounds: Sequence[_Bound], as_written: SqlTemplate, run: Run) -> str:
+    if not is_small(run.scans[0]):
+        return as_written.fill(run.values)
+    comparisons = []
+    for comparison, kind, limit in bounds:
+        at = first_beyond(kind_of(kind), limit, run.values)
+        if at is None or not is_in_calendar(at):
+            return as_written.fill(run.values)
+        value = calendar_day(at) if kind == DATE else datetime_of(at)
+        comparisons.append(f"{comparison} CAST('{value}' AS {kind})")
+    return " AND ".join(comparisons)

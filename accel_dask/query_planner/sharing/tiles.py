@@ -30,7 +30,7 @@ from accel_dask.query_planner.distribute.clauses import (
     value_parts,
 )
 from accel_dask.query_planner.distribute.items import item_name
-from accel_dask.query_planner.distribute.period_literals import literal_edits
+from accel_dask.query_planner.distribute.period_literals import period_edits
 from accel_dask.query_planner.distribute.ranges import zone_edits
 from accel_dask.query_planner.distribute.split import Printer, RewriteRejected
 from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template
@@ -253,8 +253,8 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
     columns = [(scan, used.of(scan)) for scan in names.scans.values()]
     physical = SplicedText(parsed, text.edits)
     physical.edits.extend(table_edit(s.reference, placeholders.table(s, own)) for s, own in columns)
-    physical.edits.extend([*literal_edits(physical, names, placeholders)])
     physical.edits.extend(zone_edits(physical, names, placeholders))
+    physical.edits.extend([*period_edits(physical, names, placeholders)])
 
     def name_of(default: str, sql: str) -> str:
         template = placeholders.template(sql)
