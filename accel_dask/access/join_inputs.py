@@ -19,14 +19,11 @@ from accel_dask.sql.bind.known_values import series_in
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import calls_in, function_of, is_aggregate, is_in_aggregate, row_of
 from accel_dask.sql.folding import is_conditional, results_of
+from accel_dask.sql.functions.records import Accumulation
 from accel_dask.sql.nodes import clauses_of, has_only
 from accel_dask.sql.rewrites.inlining import body_of
 from accel_dask.sql.types import Kind
 
-_SUMS: Final = frozenset(["avg", "sum", "sum_no_overflow"])
-_CAN_FAIL: Final = "approx_top_k", "bit_"
-_WITH_OPTIONS: Final = "approx_quantile", "quantile", "string_agg"
-"""The prefixes of the aggregates whose options DuckDB checks before it reads a row."""
 _DIGITS: Final = 29
 """The sum of a billion numbers with this many digits does not overflow."""
 _AMOUNT_DIGITS, _KEY_DIGITS = 8, 19
@@ -117,11 +114,13 @@ class JoinInputs:
         row, arguments = row_of(call), [*call.iter_expressions()]
         assert row is not None
         # The first argument of `x.sum()` is not below its node.
-        if row.name.startswith(_CAN_FAIL) or call.find(exp.Columns) or call.find_ancestor(exp.Dot):
+        if call.find(exp.Columns) or call.find_ancestor(exp.Dot):
             return False
-        if row.name not in _SUMS:  # A further argument, such as a count, is checked at a row.
-            return len(arguments) <= max(row.arity, 1) or row.name.startswith(_WITH_OPTIONS)
-        return all(map(self._is_small, arguments))
+        if row.accumulation is Accumulation.SUM:
+            return all(map(self._is_small, arguments))
+        if row.accumulation is Accumulation.INFALLIBLE:
+            return len(arguments) <= max(row.arity, 1)
+        return row.accumulation is Accumulation.WITH_OPTIONS
 
     def _is_small(self, value: exp.Expr) -> bool:
         """Return whether the user cannot make the sum of `value` overflow."""

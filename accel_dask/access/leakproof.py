@@ -36,7 +36,7 @@ from accel_dask.sql.constants import (
     is_constant,
 )
 from accel_dask.sql.frontends.duckdb.parameters import is_value
-from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.functions.table import EXTRACTIONS, FUNCTIONS, names_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
 from accel_dask.sql.nodes import conjuncts_of, flat, has_only
 from accel_dask.sql.rewrites.clock import is_clock_call
@@ -116,7 +116,8 @@ _DAYS: Final = {
     "hour": 1 / 24, "minute": 1 / 1440, "second": 1 / 86400,
 }  # fmt: skip
 _TRUNCATIONS: Final = frozenset([*_DAYS, "decade", "century"])
-_PART_FUNCTIONS: Final = frozenset(["date_part", "datepart", "extract", *_DAYS])
+_PART_FUNCTIONS: Final = EXTRACTIONS.union(_DAYS)
+_DATE_PART: Final = names_of("date_part")
 _MAX_DIVISOR: Final = 1e18
 _PART_DIGITS: Final = 7
 """The number of digits in which the year or any other part of a date fits."""
@@ -663,7 +664,7 @@ def _safe_call(node: exp.Expr) -> tuple[exp.Expr, Collection[Type]] | None:  # n
             return time, [*NATIVE_TIMES, TIMESTAMP_NS]
         case exp.DateTrunc() | exp.TimestampTrunc(), _ if len(arguments) == 2:
             return (node.this, _ALL_TIMES) if node.text("unit").lower() in _TRUNCATIONS else None
-        case _, [part, time] if name in {"date_part", "datepart"}:
+        case _, [part, time] if name in _DATE_PART:
             return (time, NATIVE_TIMES) if part.is_string and _is_part(part) else None
         case exp.TimeToStr(), [time, pattern] if pattern.is_string:
             return (time, NATIVE_TIMES) if pattern.name in ORDERED_FORMATS else None

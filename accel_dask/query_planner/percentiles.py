@@ -18,7 +18,7 @@ from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.calls import without_filter
 from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
-from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.functions.table import FUNCTIONS, names_of
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.tree import called, is_fixed_number, span_of
 from accel_dask.sql.types import DATE, DOUBLE, FLOAT, MAX_DIGITS, TIMESTAMP, TIMESTAMPTZ, Kind, Type
@@ -32,7 +32,7 @@ _IS_CONTINUOUS: Final = {
 }
 _MAX_DIGITS: Final = 18
 """DuckDB interpolates wider decimals by another formula."""
-_SUBSCRIPTS: Final = frozenset(["array_extract", "list_element", "list_extract"])
+_SUBSCRIPTS: Final = names_of("array_extract", "list_extract")
 _MAX_FRACTIONS: Final = 20
 _SEARCH: Final = (
     "{values}[1 + list_reduce(range(CAST(floor(log2(len({counts}))) AS BIGINT), -1, -1), "

@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from msgspec import Struct
 from sqlglot import exp
 
+from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.tree import IS_PLUS, WRITTEN, Values, called, parameter_of, span_of
 from accel_dask.sql.zone_rules import ZoneRules, Zones
@@ -31,11 +32,9 @@ _INTEGERS: Final = frozenset(["integer"])
 _NUMBERS: Final = _INTEGERS | {"decimal", "double"}
 _STRINGS: Final = frozenset(["string", "text"])
 CLOCK_KINDS: Final = {
-    **dict.fromkeys(["current_date", "today"], DATE),
+    **dict.fromkeys(names_of("current_date"), DATE),
     **dict.fromkeys(["localtimestamp", "current_localtimestamp"], TIMESTAMP),
-    **dict.fromkeys(
-        ["current_timestamp", "get_current_timestamp", "now", "transaction_timestamp"], TIMESTAMPTZ
-    ),
+    **dict.fromkeys(names_of("now"), TIMESTAMPTZ),
 }
 """The functions that return the current date or time, with the kind of their result."""
 DATE_TYPES: Final = frozenset([exp.DType.DATE])
@@ -900,8 +899,8 @@ _FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Constant]]] = {
     ("time_bucket", 2): _time_bucket,
     ("time_bucket", 3): _unknown,
     ("floor", 1): _floor,
-    ("lower", 1): partial(_on_ascii, str.lower),
-    ("upper", 1): partial(_on_ascii, str.upper),
+    **{(name, 1): partial(_on_ascii, str.lower) for name in names_of("lower")},
+    **{(name, 1): partial(_on_ascii, str.upper) for name in names_of("upper")},
     **dict.fromkeys([("trim", 1), ("trim", 2)], _unknown),
     ("left", 2): _left,
     ("nullif", 2): partial(_on_ascii, lambda text, other: _unknown() if text == other else text),
@@ -909,8 +908,8 @@ _FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Constant]]] = {
 }
 """The functions by name and number of arguments."""
 _WITH_WORD: Final[dict[str, Callable[[str, Constant], Constant]]] = {
-    **dict.fromkeys(["date_trunc", "datetrunc"], _date_trunc),
-    **dict.fromkeys(["date_part", "datepart", "extract"], _date_part),
+    **dict.fromkeys(TRUNCATIONS, _date_trunc),
+    **dict.fromkeys(EXTRACTIONS, _date_part),
     **dict.fromkeys(["timezone", "attimezone"], _in_zone),
     **dict.fromkeys(["strptime", "try_strptime"], _strptime),
     "strftime": _strftime,

@@ -24,6 +24,7 @@ from equivalent_statements import (
 from planning_gateway import PlanningGateway, planning_gateway
 
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql.functions.table import FUNCTIONS
 
 pytestmark = pytest.mark.property
 
@@ -103,6 +104,31 @@ def test_layout_does_not_hide_a_period(gateway: PlanningGateway, condition: str)
     assert Decisions.of(plan) == Decisions.of(plain)
     expected = gateway.world.plain.sql(tile.format(condition))
     assert gateway.world.relation(plan).fetchall() == expected.fetchall()
+
+
+@pytest.mark.parametrize(
+    ("function", "condition"),
+    [
+        ("date_trunc", "{}('day', started) >= '2024-04-19'"),
+        ("date_trunc", "strftime({}('month', started), '%Y-%m-%d') = '2024-04-01'"),
+        ("date_trunc", "date_diff('month', {}('month', started), DATE '2024-04-19') = 0"),
+        ("date_trunc", "started >= (SELECT {}('day', max(started)) FROM requests)"),
+        ("date_trunc", "started >= (SELECT max({}('day', started)) FROM requests)"),
+        ("date_part", "{0}('year', started) = 2024 AND {0}('month', started) = 4"),
+        ("date_diff", "{}('day', started, TIMESTAMP '2024-04-20') < 2"),
+        ("lower", "({}('ALL') = 'none' OR started >= '2024-04-19')"),
+        ("upper", "({}('all') = 'NONE' OR started >= '2024-04-19')"),
+    ],
+)
+def test_other_name_of_a_function_does_not_change_the_plan(
+    gateway: PlanningGateway, function: str, condition: str
+) -> None:
+    tile = f"SELECT count(*) FROM requests WHERE {condition}"
+    expected = Decisions.of(gateway.plan(tile.format(function)))
+    for name in FUNCTIONS[function].aliases:
+        plan = gateway.plan(sql := tile.format(name))
+        assert Decisions.of(plan) == expected, sql
+        assert gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
 
 
 @pytest.mark.parametrize("hosts", [1, 2])

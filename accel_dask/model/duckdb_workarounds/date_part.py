@@ -14,9 +14,9 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from accel_dask.model.duckdb_workarounds.calls import FunctionCall, calls_of, name_of, text_of
+from accel_dask.sql.functions.table import EXTRACTIONS
 
 TYPES: Final = frozenset(["TIMESTAMP_S", "TIMESTAMP_MS", "TIMESTAMP_NS"])
-NAMES: Final = frozenset(["date_part", "datepart", "extract"])
 _SPELLINGS: Final = {
     "century": "century centuries cent c",
     "decade": "decade decades dec decs",
@@ -67,7 +67,7 @@ def parts_of_times(sql: str) -> list[PartOfTime]:
     text = sql.lower()
     if "part" not in text and "extract" not in text:
         return []
-    parts = (_part(call) for call in calls_of(sql, NAMES))
+    parts = (_part(call) for call in calls_of(sql, EXTRACTIONS))
     return [part for part in parts if part is not None]
 
 

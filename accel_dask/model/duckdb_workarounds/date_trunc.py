@@ -18,8 +18,8 @@ from accel_dask.model.duckdb_workarounds.calls import (
     name_of,
     text_of,
 )
+from accel_dask.sql.functions.table import TRUNCATIONS
 
-NAMES: Final = frozenset(["date_trunc", "datetrunc"])
 DAY_OR_LONGER: Final = frozenset(
     f"{unit}{plural}"
     for unit in ("day", "week", "month", "quarter", "year", "decade")
@@ -58,7 +58,7 @@ def short_truncations(sql: str) -> list[Truncation]:
     """
     if "trunc" not in sql.lower():
         return []
-    truncations = (_truncation(call) for call in calls_of(sql, NAMES))
+    truncations = (_truncation(call) for call in calls_of(sql, TRUNCATIONS))
     return [truncation for truncation in truncations if truncation is not None]
 
 

@@ -25,12 +25,12 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import DAY_MICROSECONDS, conversion_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.functions.table import EXTRACTIONS, names_of
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.session_zone import (
     CALENDAR_UNITS,
     CLOCK_UNITS,
-    EXTRACTIONS,
     FIELDS,
     hides_a_zone,
     unit_of,
@@ -52,7 +52,7 @@ _TIME_NAMES: Final = frozenset([DATE.name, TIMESTAMP.name, TIMESTAMPTZ.name])
 _UNITS: Final = frozenset([*CLOCK_UNITS, *CALENDAR_UNITS, "decade", "century"])
 _MAX_DEPTH: Final = 5
 """The limit on nested calendar functions, each of which repeats the work for those inside it."""
-_TRUNCATIONS: Final = frozenset(["date_trunc", "datetrunc", "time_bucket"])
+_TRUNCATIONS: Final = names_of("date_trunc", "time_bucket")
 _CALENDAR_FUNCTIONS: Final = frozenset([*_TRUNCATIONS, *EXTRACTIONS, *FIELDS, "date", "strftime"])
 _SCALING: Final = frozenset(
     [exp.Cast, exp.Div, exp.IntDiv, exp.Literal, exp.Mul, exp.Paren, exp.Round]

@@ -27,7 +27,7 @@ from accel_dask.sql.calls import (
     returns_rows,
     without_filter,
 )
-from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
+from accel_dask.sql.functions.table import RANDOM_FUNCTIONS, names_of
 from accel_dask.sql.nodes import bare, clauses_of, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called, is_fixed_number, span_of
@@ -52,6 +52,7 @@ _FILTER_COST: Final = 0.2
 """The cost of sampling and filtering a list, relative to that of sorting it."""
 _MAX_DIGITS: Final = 19
 """A longer decimal could overflow when it is multiplied by a count."""
+_LISTS: Final = names_of("list")
 _OUTER: Final = (exp.SetOperation, exp.Subquery)
 _ARITHMETIC: Final = (exp.Add, exp.Sub, exp.Mul, exp.Floor, exp.Ceil, exp.Paren)
 _NOT_IN_LAMBDA: Final = (exp.Query, exp.Window, exp.Lambda, exp.Placeholder, exp.Dot, exp.Columns)
@@ -66,7 +67,7 @@ def sort_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> I
         return
     for call in calls.get("row_number", ()):
         yield from _null_order_edits(call, text, names, placeholders)
-    if ("array_agg" in calls or "list" in calls) and RANDOM_FUNCTIONS.isdisjoint(calls):
+    if not _LISTS.isdisjoint(calls) and RANDOM_FUNCTIONS.isdisjoint(calls):
         for select in text.parsed.find_all(exp.Select):
             yield from _selection_edits(select, text, names)
 
@@ -130,7 +131,7 @@ def _selection_edits(select: exp.Select, text: SplicedText, names: Names) -> lis
     later = clauses_of(select, "having", "qualify", "windows", "order")
     edits, costs = [], dict[str, float]()
     for part in (*map(bare, select.expressions), *later):
-        lists = [one for one in calls_in(part) if called(function_of(one)) in {"array_agg", "list"}]
+        lists = [one for one in calls_in(part) if called(function_of(one)) in _LISTS]
         if not lists:
             continue
         elements = [found for one in lists if (found := _element(one, text, names))]

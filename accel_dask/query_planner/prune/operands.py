@@ -21,6 +21,7 @@ from accel_dask.sql.constants import (
 )
 from accel_dask.sql.date_numbers import NUMBERINGS, PART_NODES, WIDE_NUMBERS, numbering_of
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
+from accel_dask.sql.functions.table import EXTRACTIONS
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import called
@@ -204,7 +205,7 @@ def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
             part = unit_of(node)
             if part in _PARTS:
                 return (part,), "integer", node.expression
-        case exp.Anonymous() if str(node.this).lower() in {"date_part", "datepart"}:
+        case exp.Anonymous() if called(node) in EXTRACTIONS:
             arguments = node.expressions
             part = unit_of(node) if len(arguments) == 2 else ""
             if part in _PARTS:

@@ -42,6 +42,7 @@ from accel_dask.sql.constants import (
     is_plain_type,
     unix_conversion_of,
 )
+from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
 from accel_dask.sql.nodes import has_only
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import BIGINT, DOUBLE, NATIVE_TIMES, TIMESTAMP, TIMESTAMPTZ
@@ -53,9 +54,9 @@ _TRUNCATED: Final = {
 _PARTS: Final = {
     "minute": "minute",
     "hour": "hour",
-    **dict.fromkeys(["day", "dayofmonth", "dow", "dayofweek", "weekday", "isodow"], "day"),
+    **dict.fromkeys([*names_of("day", "dayofweek", "isodow"), "dow"], "day"),
     **dict.fromkeys(["doy", "dayofyear", "dayname", "date"], "day"),
-    **dict.fromkeys(["week", "weekofyear", "yearweek", "isoyear"], "week"),
+    **dict.fromkeys(names_of("week", "yearweek", "isoyear"), "week"),
     **dict.fromkeys(["month", "monthname", "last_day"], "month"),
     "quarter": "quarter",
     **dict.fromkeys(["year", "decade", "century", "millennium"], "year"),
@@ -242,9 +243,9 @@ class BucketProof:
             return (self._of_time if value.form == "time" else self._of_number)(name, value)
         if value.form != "time":
             return None
-        if name in {"date_trunc", "datetrunc"}:
+        if name in TRUNCATIONS:
             return self._rounded(_TRUNCATED.get(unit))
-        if name in {"date_part", "datepart", "extract"} and unit in {*_PARTS, "epoch"}:
+        if name in EXTRACTIONS and unit in {*_PARTS, "epoch"}:
             return self._of_time(unit, value)
         if name == "strftime" and arguments[1].is_string:
             codes = re.findall(r"%(.?)", arguments[1].name.replace("%%", ""))

@@ -27,6 +27,7 @@ from accel_dask.sql.constants import (
     units_later,
 )
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
+from accel_dask.sql.functions.table import names_of
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.tree import ParsedQuery, Values, called, parameter_of, span_of
 
@@ -41,7 +42,7 @@ _MAX_STEPS: Final = 500
 _MAX_INTERVALS: Final = 8
 _KINDS: Final = TIMES | {"integer", "interval"}
 _MONOTONIC_NODES: Final = (exp.Add, exp.Sub, exp.Mul, exp.Cast, exp.Interval)
-_MONOTONIC_CALLS: Final = frozenset(["date", "date_add", "date_trunc", "to_days", "to_hours"])
+_MONOTONIC_CALLS: Final = names_of("date", "date_add", "date_trunc", "to_days", "to_hours")
 """These operations also return NULL for a NULL, so the padding of an outer join adds no value."""
 _DAYS_IN_EVERY_MONTH: Final = 28
 _UNKNOWN: Final = (ValueError, ArithmeticError, RecursionError)

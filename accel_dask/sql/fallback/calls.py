@@ -18,7 +18,7 @@ from accel_dask.sql.fallback.coerce import cast, coerced, in_utc
 from accel_dask.sql.fallback.refusals import check_arguments, describe, refuse
 from accel_dask.sql.fallback.tree import Node, signed
 from accel_dask.sql.functions.records import Function, Group
-from accel_dask.sql.functions.table import FUNCTIONS
+from accel_dask.sql.functions.table import EXTRACTIONS, FUNCTIONS
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import (
     BIGINT,
@@ -91,7 +91,7 @@ def portable_call(row: Function, arguments: Sequence[exp.Expr], read: Read) -> N
 
 def _anonymous(node: exp.Expr, read: Read) -> Node:
     name = str(node.this).lower()
-    if name in {"date_part", "datepart"} and len(node.expressions) == 2:
+    if name in EXTRACTIONS and len(node.expressions) == 2:
         part = node.expressions[0]
         if isinstance(part, exp.Literal) and part.is_string:
             return date_parts(part.this, node.expressions[1], read)

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from accel_dask.sql.functions import results
-from accel_dask.sql.functions.records import Decomposition, Group, Volatility, rows
+from accel_dask.sql.functions.records import Accumulation, Decomposition, Group, Volatility, rows
 from accel_dask.sql.types import (
     BIGINT,
     BOOLEAN,
@@ -21,10 +21,15 @@ from accel_dask.sql.types import (
     Type,
 )
 
+_INFALLIBLE: Final = Accumulation.INFALLIBLE
 _aggregates = partial(rows, Group.AGGREGATES)
 _windows = partial(rows, Group.WINDOWS)
 _unordered = partial(_aggregates, ignores_order=True, takes_distinct=True)
 _idempotent = partial(_unordered, ignores_duplicates=True)
+_extremes = partial(_idempotent, accumulation=_INFALLIBLE)
+_sums = partial(_unordered, accumulation=Accumulation.SUM)
+_infallible = partial(_aggregates, accumulation=_INFALLIBLE)
+_with_options = partial(_aggregates, accumulation=Accumulation.WITH_OPTIONS)
 _sketches = partial(_aggregates, is_sketch=True)
 _AVERAGED: Final = frozenset(
     ["SMALLINT", "INTEGER", "BIGINT", "TIME", "TIMESTAMP", "TIMESTAMP_NS", TIMESTAMPTZ.name]
@@ -111,60 +116,63 @@ _AVERAGE: Final = Decomposition(
     lambda kind: kind.is_number,
 )
 _GEOMEAN: Final = Decomposition(f"exp({_AVERAGE.formula})", ("sum(ln({x}))", "count({x})"))
-_variances = partial(_unordered, state=_as_double, rounding_error="1e-9 * pow(max({}), 2)")
-_deviations = partial(_unordered, state=_as_double, rounding_error="1e-6 * max({})")
+_moments = partial(_unordered, state=_as_double, accumulation=_INFALLIBLE)
+_variances = partial(_moments, rounding_error="1e-9 * pow(max({}), 2)")
+_deviations = partial(_moments, rounding_error="1e-6 * max({})")
 
 # fmt: off
 AGGREGATE_ROWS: Final = (
-    *_unordered("count", BIGINT, partial=TOTAL_COUNT, rollup=TOTAL_COUNT),
+    *_unordered("count", BIGINT, partial=TOTAL_COUNT, rollup=TOTAL_COUNT, accumulation=_INFALLIBLE),
     # With FILTER, the measure of `count_star` has an argument, as that of `count(*)` has.
-    *_aggregates("count_star", BIGINT, arity=0, ignores_order=True, partial=TOTAL_COUNT,
+    *_infallible("count_star", BIGINT, arity=0, ignores_order=True, partial=TOTAL_COUNT,
         rollup=replace(TOTAL_COUNT, parts=("count({x})",))),
-    *_unordered("count_if/countif", HUGEINT, partial=_again("sum"), rollup=_of_condition("sum")),
-    *_unordered("sum", results.summed, partial=_again("sum"), rollup=_again("sum"),
+    *_unordered("count_if/countif", HUGEINT, partial=_again("sum"), rollup=_of_condition("sum"),
+        accumulation=_INFALLIBLE),
+    *_sums("sum", results.summed, partial=_again("sum"), rollup=_again("sum"),
         rounding_error="1e-9 * sum({})"),
-    *_unordered("avg/mean", results.average, state=_averaged_as, partial=_AVERAGE, rollup=_AVERAGE,
+    *_sums("avg/mean", results.average, state=_averaged_as, partial=_AVERAGE, rollup=_AVERAGE,
         rounding_error="1e-9 * max({})"),
-    *_idempotent("min", results.one_or_list(1), partial=_again("min"), rollup=_again("min")),
-    *_idempotent("max", results.one_or_list(1), partial=_again("max"), rollup=_again("max")),
-    *_idempotent("bool_and", BOOLEAN, partial=_again("bool_and"), rollup=_of_condition("min")),
-    *_idempotent("bool_or", BOOLEAN, partial=_again("bool_or"), rollup=_of_condition("max")),
+    *_extremes("min", results.one_or_list(1), partial=_again("min"), rollup=_again("min")),
+    *_extremes("max", results.one_or_list(1), partial=_again("max"), rollup=_again("max")),
+    *_extremes("bool_and", BOOLEAN, partial=_again("bool_and"), rollup=_of_condition("min")),
+    *_extremes("bool_or", BOOLEAN, partial=_again("bool_or"), rollup=_of_condition("max")),
     *_idempotent("bit_and", results.magnitude, partial=_again("bit_and")),
     *_idempotent("bit_or", results.magnitude, partial=_again("bit_or")),
     *_unordered("bit_xor", results.magnitude, partial=_again("bit_xor")),
-    *_aggregates("product", DOUBLE, partial=_again("product"), takes_distinct=True),
-    *_aggregates("any_value", results.first, partial=_again("any_value")),
-    *_aggregates("arg_max/argmax/max_by", results.one_or_list(2), arity=2,
+    *_infallible("product", DOUBLE, partial=_again("product"), takes_distinct=True),
+    *_infallible("any_value", results.first, partial=_again("any_value")),
+    *_infallible("arg_max/argmax/max_by", results.one_or_list(2), arity=2,
         partial=_at_extreme("max")),
-    *_aggregates("arg_min/argmin/min_by", results.one_or_list(2), arity=2,
+    *_infallible("arg_min/argmin/min_by", results.one_or_list(2), arity=2,
         partial=_at_extreme("min")),
-    *_sketches("approx_count_distinct", BIGINT, state=_hashed_as,
+    *_sketches("approx_count_distinct", BIGINT, state=_hashed_as, accumulation=_INFALLIBLE,
         rollup=_again("approx_count_distinct"), ignores_duplicates=True),
     *_variances("var_samp/variance", DOUBLE, rollup=_variance("", is_sample=True)),
     *_variances("var_pop", DOUBLE, rollup=_variance("", is_sample=False)),
     *_deviations("stddev_samp/stddev", DOUBLE, rollup=_variance("sqrt", is_sample=True)),
     *_deviations("stddev_pop", DOUBLE, rollup=_variance("sqrt", is_sample=False)),
-    *_aggregates("favg kahan_sum/fsum/sumkahan kurtosis kurtosis_pop sem skewness", DOUBLE,
+    *_infallible("favg kahan_sum/fsum/sumkahan kurtosis kurtosis_pop sem skewness", DOUBLE,
         state=_as_double),
-    *_aggregates("""corr covar_pop covar_samp regr_avgx regr_avgy regr_intercept regr_r2 regr_slope
+    *_infallible("""corr covar_pop covar_samp regr_avgx regr_avgy regr_intercept regr_r2 regr_slope
         regr_sxx regr_sxy regr_syy""", DOUBLE, arity=2, state=_as_double),
-    *_aggregates("regr_count", Type.of("UINTEGER"), arity=2,
+    *_infallible("regr_count", Type.of("UINTEGER"), arity=2,
         partial=Decomposition("CAST(coalesce(sum({0}){filter}, 0) AS UINTEGER)")),
-    *_unordered("median", results.interpolated),
-    *_aggregates("geomean/geometric_mean", DOUBLE, is_macro=True, partial=_GEOMEAN,
+    *_unordered("median", results.interpolated, accumulation=_INFALLIBLE),
+    *_infallible("geomean/geometric_mean", DOUBLE, is_macro=True, partial=_GEOMEAN,
         rollup=_GEOMEAN),
     *_aggregates("weighted_avg/wavg", is_macro=True),
-    *_aggregates("arg_max_null arg_min_null first/arbitrary last mode", results.first),
+    *_infallible("arg_max_null arg_min_null first/arbitrary last mode", results.first),
     *_sketches("approx_top_k", results.listed, arity=2, state=_counted_as, constant=BIGINT),
-    *_sketches("approx_quantile", arity=2, state=_digested_as, constant=FLOAT),
-    *_aggregates("list/array_agg", results.listed),
-    *_aggregates("percentile_cont quantile_cont", results.interpolated, ignores_order=True),
-    *_aggregates("percentile_disc quantile_disc/quantile", results.quantile, ignores_order=True),
-    *_aggregates("string_agg/group_concat/listagg", VARCHAR),
-    *_aggregates("entropy", DOUBLE),
-    *_aggregates("histogram mad sum_no_overflow"),
-    *_aggregates("reservoir_quantile", volatility=Volatility.VOLATILE),
-    *_aggregates("grouping/grouping_id", BIGINT, ignores_order=True),
+    *_with_options("approx_quantile", is_sketch=True, arity=2, state=_digested_as, constant=FLOAT),
+    *_infallible("list/array_agg", results.listed),
+    *_with_options("percentile_cont quantile_cont", results.interpolated, ignores_order=True),
+    *_with_options("percentile_disc quantile_disc/quantile", results.quantile, ignores_order=True),
+    *_with_options("string_agg/group_concat/listagg", VARCHAR),
+    *_infallible("entropy", DOUBLE),
+    *_infallible("histogram mad"),
+    *_aggregates("sum_no_overflow", accumulation=Accumulation.SUM),
+    *_infallible("reservoir_quantile", volatility=Volatility.VOLATILE),
+    *_infallible("grouping/grouping_id", BIGINT, ignores_order=True),
 
     *_windows("rank dense_rank/rank_dense", BIGINT, ignores_order=True),
     *_windows("ntile row_number", BIGINT),

@@ -39,6 +39,18 @@ class Volatility(Enum):
     """Chance. Each call can return another result."""
 
 
+class Accumulation(Enum):
+    """Whether adding a row to an aggregate can fail, which could reveal a hidden row."""
+
+    FALLIBLE = auto()
+    SUM = auto()
+    """Only by an overflow of the sum of its argument."""
+    INFALLIBLE = auto()
+    """Never, unless the call has more than `Function.arity` arguments."""
+    WITH_OPTIONS = auto()
+    """Never. DuckDB checks any further arguments before it reads a row."""
+
+
 @dataclass(frozen=True, slots=True)
 class Decomposition:
     """Computes an aggregate in two steps: for subsets of the rows, and then over those results.
@@ -119,6 +131,7 @@ class Function:
 
     Each part calls `count`, `sum`, `min`, `max` or another function that `Measure` can store.
     """
+    accumulation: Accumulation = Accumulation.FALLIBLE
     takes_distinct: bool = False
     """Whether `f(DISTINCT x)` may be computed from rows that have the same set of values of `x`."""
     ignores_duplicates: bool = False

@@ -21,6 +21,14 @@ def names_where(test: Callable[[Function], object]) -> frozenset[str]:
     return frozenset(name for name, row in FUNCTIONS.items() if test(row))
 
 
+def names_of(*functions: str) -> frozenset[str]:
+    """Return every name by which a statement can call one of `functions`."""
+    rows = map(FUNCTIONS.__getitem__, functions)
+    return frozenset(name for row in rows for name in (row.name, *row.aliases))
+
+
+EXTRACTIONS: Final = names_of("date_part", "extract")
+TRUNCATIONS: Final = names_of("date_trunc")
 SIZED: Final = names_where(lambda row: row.is_sized)
 AGGREGATES: Final = names_where(lambda row: row.is_aggregate)
 REPEATABLE: Final = names_where(lambda row: row.volatility is Volatility.IMMUTABLE)

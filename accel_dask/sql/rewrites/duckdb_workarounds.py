@@ -28,13 +28,14 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
     last_name,
     name_preserving_edits,
 )
+from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, ParsedQuery, span_of
 from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ
 
 _TIMES: Final = date_part.TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
 _COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
-_AVERAGES: Final = frozenset(["avg", "mean"])
+_AVERAGES: Final = names_of("avg")
 _OTHER_UNITS: Final = frozenset(exp.DType[name] for name in date_part.TYPES)
 
 _DATE_TRUNC_REASON: Final = (
@@ -65,7 +66,7 @@ def workaround_edits(names: Names) -> tuple[list[Edit], list[str]]:
 
 def _truncations(names: Names) -> Iterator[Edit]:
     parsed, example = names.parsed, "date_trunc('hour', x)"
-    for call in _calls(parsed, date_trunc.NAMES):
+    for call in _calls(parsed, TRUNCATIONS):
         unit, time, whole, start = _two_arguments(call, example)
         word = folded(unit.name) if unit.is_string or isinstance(unit, exp.Var) else ""
         if word in date_trunc.DAY_OR_LONGER or is_constant(time):
@@ -81,13 +82,13 @@ def _truncations(names: Names) -> Iterator[Edit]:
 
 def _parts(names: Names) -> Iterator[Edit]:
     parsed, example = names.parsed, "date_part('year', x)"
-    if date_part.NAMES.isdisjoint(parsed.calls) or not (
+    if EXTRACTIONS.isdisjoint(parsed.calls) or not (
         "make_timestamp_ns" in parsed.calls
         or any(map(_may_have_other_unit, parsed.find_all(exp.DataType)))
         or may_read(names, lambda kind: any(name in kind for name in date_part.TYPES))
     ):
         return
-    for call in _calls(parsed, date_part.NAMES):
+    for call in _calls(parsed, EXTRACTIONS):
         if not isinstance(call, exp.Extract | exp.Anonymous):
             continue  # sqlglot has its own node for the day of the week
         part, _, whole, start = _two_arguments(call, example)

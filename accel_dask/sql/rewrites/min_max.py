@@ -15,6 +15,7 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql, String
 from accel_dask.sql.constants import DATE_TYPES, TIME_TYPES, is_plain_type, operands_of
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
+from accel_dask.sql.functions.table import names_of
 from accel_dask.sql.nodes import bare, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.constant_columns import is_replaceable
@@ -24,7 +25,7 @@ from accel_dask.sql.tree import Edit, called
 
 TIME_COLUMNS: Final = frozenset(["DATE", "TIMESTAMP", "TIMESTAMP WITH TIME ZONE"])
 _INTEGERS: Final = frozenset(["TINYINT", "SMALLINT", "INTEGER", "BIGINT"])
-_MONOTONIC: Final = frozenset(["date", "date_trunc", "year"])
+_MONOTONIC: Final = names_of("date", "date_trunc", "year")
 
 
 class Extremum(NamedTuple):

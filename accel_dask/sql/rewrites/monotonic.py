@@ -39,6 +39,7 @@ from accel_dask.sql.constants import (
 )
 from accel_dask.sql.date_numbers import DAYS, PART_NODES, WIDE_NUMBERS, first_day_from, numbering_of
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
+from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import Values, called
@@ -265,7 +266,7 @@ class Inverter:
 
     def is_time(self, node: exp.Expr) -> bool:
         """Return whether `node` is a time column or a conversion of it."""
-        if called(node) == "date_trunc" and unit_of(node) in _LONG_UNITS:
+        if called(node) in TRUNCATIONS and unit_of(node) in _LONG_UNITS:
             node = node.this if has_only(node, "this", "unit") else node
         steps = self.steps(node) if self.kind(node) in TIMES and not is_conditional(node) else None
         return steps is not None and all(step.is_total for step in steps)
@@ -290,7 +291,7 @@ class Inverter:
 
     def _count(self, node: exp.Expr, operand: exp.Expr, inner: str) -> Step | None:
         """Return the step for a function that counts the units in a time or an interval."""
-        if isinstance(node, exp.DateDiff) and called(node) in {"date_diff", "datediff"}:
+        if isinstance(node, exp.DateDiff) and called(node) in names_of("date_diff"):
             unit, is_start = unit_of(node).removesuffix("s"), operand is node.expression
             other = self.constant(node.this if is_start else node.expression)
             is_known = inner in TIMES and unit in UNITS.keys() - {"week"}
@@ -518,7 +519,7 @@ def _is_cast(node: exp.Expr) -> bool:
 
 def _part(node: exp.Expr) -> str:
     """Return the part that `extract` or `date_part` returns, or '' for another node."""
-    is_part = isinstance(node, exp.Extract) or called(node) in {"date_part", "datepart"}
+    is_part = isinstance(node, exp.Extract) or called(node) in EXTRACTIONS
     return unit_of(node) if is_part else ""
 
 

@@ -26,7 +26,7 @@ from accel_dask.sql.bind.inference import Inference, declared_type
 from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import marker_edits
-from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
+from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS, EXTRACTIONS, names_of
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called
@@ -34,11 +34,9 @@ from accel_dask.sql.types import DATE, NULL, TIMESTAMP, TIMESTAMPTZ, TIMETZ, UNK
 
 _OTHER: Final = Type("", Kind.OTHER)
 """The type of a value of which it is only known that it does not involve a time zone."""
-_NOW: Final = frozenset(
-    ["now", "current_timestamp", "get_current_timestamp", "transaction_timestamp"]
-)
+_NOW: Final = names_of("now")
 _LOCAL_NOW: Final = {
-    **dict.fromkeys(["current_date", "today"], DATE),
+    **dict.fromkeys(names_of("current_date"), DATE),
     **dict.fromkeys(["localtimestamp", "current_localtimestamp"], TIMESTAMP),
 }
 _NOT_REWRITTEN: Final = frozenset(
@@ -50,12 +48,11 @@ ZONE_FUNCTIONS: Final = frozenset([
     "try_strptime",
 ])  # fmt: skip
 """The functions that can create an instant or read the time zone."""
-FIELDS: Final = frozenset([
-    "century", "day", "dayname", "dayofmonth", "dayofweek", "dayofyear", "decade", "dow", "doy",
-    "hour", "isodow", "isoyear", "microsecond", "millisecond", "minute", "month", "monthname",
-    "quarter", "second", "week", "weekday", "weekofyear", "year", "yearweek",
-])  # fmt: skip
-EXTRACTIONS: Final = frozenset(["extract", "date_part", "datepart"])
+FIELDS: Final = {"dow", "doy"} | names_of(
+    "century", "day", "dayname", "dayofweek", "dayofyear", "decade", "hour", "isodow", "isoyear",
+    "microsecond", "millisecond", "minute", "month", "monthname", "quarter", "second", "week",
+    "year", "yearweek",
+)  # fmt: skip
 CLOCK_UNITS: Final = frozenset(["hour", "minute", "second"])
 CALENDAR_UNITS: Final = frozenset(["day", "week", "month", "quarter", "year"])
 _PASSING: Final = (

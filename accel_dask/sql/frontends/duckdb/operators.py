@@ -11,6 +11,7 @@ from sqlglot.tokenizer_core import TokenType
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.lookahead import ENDS_OF_OPERAND, LookaheadParser
+from accel_dask.sql.functions.table import names_of
 from accel_dask.sql.tree import SPELLING, called
 
 _T = TokenType
@@ -53,9 +54,7 @@ An arithmetic operator has this precedence after IS NULL and before `~`. For exa
 _COMPARISONS: Final[_Operators] = {**LookaheadParser.EQUALITY, **LookaheadParser.COMPARISON}
 _QUANTIFIERS: Final = {_T.ALL: exp.All, _T.ANY: exp.Any, _T.SOME: exp.Any}
 _SHIFTS: Final = frozenset([_T.GT, _T.LT])
-_WITH_LAMBDA: Final = frozenset(
-    ["array_filter", "array_transform", "columns", "list_filter", "list_transform"]
-)
+_WITH_LAMBDA: Final = names_of("list_filter", "list_transform") | {"columns"}
 """The supported functions whose last argument can be a lambda."""
 
 

@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from accel_dask.model.names import folded
+from accel_dask.sql.functions.table import names_of
 from accel_dask.sql.lexer.rules import STRING
 from accel_dask.sql.lexer.tokens import tokens
 
@@ -22,7 +23,7 @@ MAX_CHARACTERS: Final = 2000
 
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\d(?:[ T]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?")
 _FORMAT: Final = re.compile(r"(?:%[A-Za-z][-/:. T]*)+")
-_PART_WORDS: Final = frozenset(["date_trunc", "datetrunc", "date_part", "datepart", "interval"])
+_PART_WORDS: Final = names_of("date_trunc", "date_part") | {"interval"}
 _SIZED_TYPES: Final = frozenset(["decimal", "numeric", "dec", "varchar", "char"])
 _LIST: Final = re.compile(rf"\bin \((0|{STRING})(?:,\s?(?:0|{STRING}))+\)")
 
