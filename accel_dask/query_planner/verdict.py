@@ -23,6 +23,7 @@ from accel_dask.sql.functions.records import Group
 from accel_dask.sql.functions.table import REPEATABLE, names_where
 from accel_dask.sql.nodes import GROUPING_SETS, count_of, own_nodes
 from accel_dask.sql.tree import called
+from accel_dask.sql.types import Kind
 
 _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""
@@ -40,6 +41,11 @@ _CHEAP_NODES: Final = frozenset(
 _CHEAP_CALLS: Final = REPEATABLE & names_where(
     lambda row: row.group in {Group.NUMBERS, Group.TIMES} or row.rollup
 )
+_COMPARISONS: Final = (
+    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Is,
+)  # fmt: skip
+_COPYING: Final = (exp.Paren, exp.Coalesce, exp.Min, exp.Max)
+_FINAL_USES: Final = (exp.Select, exp.Alias, exp.Group, exp.Ordered, exp.Count)
 
 
 class _Unbounded(Exception):
@@ -56,7 +62,7 @@ class Estimator:
 
     def __init__(self, names: Names) -> None:
         self._shape = _shape(set(map(type, names.parsed.nodes)))
-        self._nodes = names.parsed.nodes
+        self._names = names
         bounds = _Bounds(names)
         self._bound, self._ctes = bounds.of(names.parsed.tree, 0), bounds.ctes
 
@@ -97,15 +103,34 @@ class Estimator:
         """Whether the statement is safe to run as written, also with a plan that has run before.
 
         The optimizer keeps an expression away from rows that a filter or a LIMIT removes, so no
-        expression may be expensive. DuckDB 2.0.1 cannot run the plans of some joins twice.
+        expression may be expensive. DuckDB 2.0.1 cannot run the plans of some joins twice, and the
+        printer adds a semi join to a query for the first rows.
         """
-        kinds = [*map(type, self._nodes)]
-        if exp.Join in kinds or kinds.count(exp.Select) != 1:
+        select, nodes = self._names.parsed.tree, self._names.parsed.nodes
+        kinds = [*map(type, nodes)]
+        if kinds.count(exp.Select) != 1 or not {exp.Join, exp.Like, exp.ILike}.isdisjoint(kinds):
             return False
-        return all(
-            type(node) in _CHEAP_NODES or is_simple_in_filter(node) or called(node) in _CHEAP_CALLS
-            for node in self._nodes
-        )
+        if exp.Order in kinds and exp.Limit in kinds and not select.args.get("group"):
+            return False
+        return all(map(self._is_cheap, nodes))
+
+    def _is_cheap(self, node: exp.Expr) -> bool:
+        """Return whether `node` takes little time, even for a row with long strings.
+
+        DuckDB cannot interrupt an expression, and a compressed table can have very long strings.
+        """
+        if not isinstance(node, exp.Column):
+            is_simple = type(node) in _CHEAP_NODES or is_simple_in_filter(node)
+            return is_simple or called(node) in _CHEAP_CALLS
+        kind = self._names.type_of(node)
+        if kind.is_number or kind.is_time or kind.kind is Kind.BOOLEAN:
+            return True
+        value: exp.Expr = node
+        while isinstance(use := value.parent, _COPYING):
+            value = use
+        if isinstance(use, _COMPARISONS):
+            return sum(bool(operand.find(exp.Column)) for operand in use.iter_expressions()) == 1
+        return isinstance(use, _FINAL_USES)
 
 
 def is_small(scan: Scan) -> bool:

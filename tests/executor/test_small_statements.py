@@ -247,6 +247,13 @@ def test_error_of_a_generic_plan_is_not_reported(site: Site) -> None:
     assert site.plans == 0
 
 
+def test_error_that_quotes_part_of_a_character(site: Site) -> None:
+    sql = "SELECT count(*) AS n FROM t WHERE if(id < 50, '1', 'é')::BIT IS NOT NULL AND id < {}"
+    with pytest.raises(InvalidQuery, match="bit"):
+        site.rows(sql.format(60))
+    site.repeat(sql.format(5))
+
+
 def test_limits_and_large_results(site: Site) -> None:
     sql = "SELECT a.id FROM t a, t b WHERE a.id < {} ORDER BY 1"
     site.repeat(sql.format(1))

@@ -80,8 +80,11 @@ def kind_of(error: BaseException) -> tuple[str, str]:
 
     The category is in lowercase, such as "binder".
     """
-    match = _KIND.match(str(error))
-    return (match[1].lower(), match[2]) if match else ("", str(error))
+    text = str(error)
+    if isinstance(error, UnicodeDecodeError):  # DuckDB's message quotes part of a character.
+        text = error.object.decode(errors="replace")
+    match = _KIND.match(text)
+    return (match[1].lower(), match[2]) if match else ("", text)
 
 
 def may_be_broken(error: BaseException) -> bool:
@@ -91,6 +94,8 @@ def may_be_broken(error: BaseException) -> bool:
 
 def is_duckdb_error(error: BaseException) -> bool:
     """Return whether DuckDB or Arrow raised `error`. Any other unexpected exception is a bug."""
+    if isinstance(error, UnicodeDecodeError):
+        return bool(kind_of(error)[0])
     return isinstance(error, duckdb.Error | pa.ArrowException | OSError | MemoryError)
 
 
