@@ -380,7 +380,9 @@ class GatewaySettings:
     cache_bytes_per_tenant: int = 256 * 1024 * 1024
     """Maximum estimated size of a tenant's translated and compiled statements in a gateway."""
     result_cache: bool = True
-    """Whether the gateway caches query results. The `result_cache_bytes` quota sets the size."""
+    """Whether the gateway caches query results. The `result_cache_bytes` quota sets the size.
+    Without the cache, the tiles of a dashboard share no scans either.
+    """
     warm_seconds: float = 2.0
     """How long a gateway can delay its switch to a new epoch. The gateway uses this time to
     recompute popular cached results on the new epoch. The value can be at most 2. With 0, the

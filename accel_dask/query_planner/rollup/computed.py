@@ -194,7 +194,8 @@ def _reduces(node: Expression) -> bool:
     if node.operator in CASTS:
         source = node.operands[0].type
         is_rounded = source.kind is Kind.FLOAT or source.scale > node.type.scale
-        return source.is_time or (is_rounded and node.type.is_exact)
+        is_coarser = source.is_time and node.type.kind not in {Kind.TIMESTAMP, Kind.TIMESTAMPTZ}
+        return is_coarser or (is_rounded and node.type.is_exact)
     is_scaled = node.operator == "/" and not node.operands[1].columns
     is_time = node.operator in {"+", "-", "coalesce"} and node.type.is_time
     if is_time or is_scaled or is_epoch(node):  # The number of values stays about the same.

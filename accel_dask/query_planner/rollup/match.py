@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from types import MappingProxyType
@@ -438,7 +439,7 @@ class RollupMatch:
             return None
         arguments, distinct = plain_arguments(call), distinct_argument(function)
         if arguments is None and distinct is None:
-            raise NoMatch(f"{row.name} has additional arguments or modifiers")
+            raise NoMatch(f"{called(function) or row.name} has additional arguments or modifiers")
         (start, end), suffix = self._span(call), ""
         if function is not call:
             # The condition is either part of a measure, or is applied to the rollup's rows.
@@ -449,8 +450,11 @@ class RollupMatch:
         new = self._over_measures(row, function, suffix, fact)
         new = new or self._over_periods(row, function, suffix, fact)
         if new is None and (distinct is not None or row.ignores_duplicates):
-            self._check_inside(function, fact)
-            return None
+            # For `max(x)`, the usual remedy is a measure rather than a dimension.
+            is_measure = distinct is None and row.rollup and not row.is_sketch
+            with suppress(*(MissingDimension, TooFine) if is_measure else ()):
+                self._check_inside(function, fact)
+                return None
         if new is None and row.name == "count" and arguments:
             new = self._counted(arguments[0], suffix, fact)
         if new is None:

@@ -70,9 +70,8 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
         # DuckDB's message is left out, because it contains values from the rows.
         raise ValidationFailed(
             f"Rollup {table.name} cannot be built, because a measure or a dimension raises "
-            f"{type(error).__name__} for some rows. Both are computed for every row, including "
-            "those that queries filter out. Guard the expression with CASE, widen the bounds of "
-            f"{BITMAP}, or drop the rollup."
+            f"{type(error).__name__} for some rows, which queries might filter out. Guard the "
+            f"expression with CASE, widen the bounds of {BITMAP}, or drop the rollup."
         ) from None
 
 

@@ -47,6 +47,8 @@ def test_the_suggested_command_makes_the_query_read_a_rollup(
     [
         ("select x from events", "individual rows"),
         ("select max(x order by s) from events", "max"),
+        ("select array_agg(x order by s) from events", "array_agg"),
+        ("select count(*) from events where ts::timestamptz::time > '09:00:30'", "not smaller"),
         ("select count(*) from events where d is null group by d", "d has the type BLOB"),
         ("select count(*) from events tablesample 5%", "sample"),
     ],
