@@ -410,6 +410,8 @@ def sources(draw: st.DrawFn, alias: str, number: int) -> str:
     columns = ", ".join(COLUMNS)
     where = f"WHERE {draw(conditions(NAMES, depth=1))}"
     other = f"{draw(st.sampled_from('tu'))}__{number + 1}"
+    buckets = {"day": "CAST(q.ts AS DATE) AS day", "ts": "date_trunc('month', q.ts) AS ts", "tz": "date_trunc('day', q.tz) AS tz", "b": "year(q.day) AS b"}  # fmt: skip
+    computed = ", ".join(buckets.get(name, f"q.{name}") for name in COLUMNS)
     return draw(
         st.sampled_from(
             [
@@ -418,6 +420,8 @@ def sources(draw: st.DrawFn, alias: str, number: int) -> str:
                 f"{table} AS {alias}",
                 f"(SELECT * FROM {table} AS q {where}) AS {alias}",
                 f"(SELECT {columns} FROM {table} AS q) AS {alias}",
+                f"(SELECT {computed}, count(*) FROM {table} AS q GROUP BY ALL) AS {alias}",
+                f"(SELECT {computed} FROM {table} AS r LEFT JOIN {other} AS q ON q.i = r.i) AS {alias}",
                 f"(SELECT DISTINCT {columns} FROM {table} AS q {where}) AS {alias}",
                 f"(SELECT {columns}, count(*) FROM {table} AS q GROUP BY ALL) AS {alias}",
                 f"(SELECT {columns} FROM (SELECT *, row_number() OVER (ORDER BY {columns}) AS w FROM {table} AS q {where}) WHERE w >= 2) AS {alias}",

@@ -237,11 +237,13 @@ def _uncast(operand: Operand, node: exp.Expr) -> exp.Expr:
 def _constants_compared(operator: str, left: Constant | None, right: Constant | None) -> Predicate:
     """Evaluate a comparison of two constants, such as `1 = 0`.
 
-    Tools send such a condition to get a table's columns without any rows.
+    Tools send such a condition to get a table's columns without any rows, or to test a parameter.
     """
     if left is NULL_CONSTANT and right:
         return Known(NULL)
-    if not (left and right and left.kind == right.kind == "integer" and operator in {"=", "<>"}):
+    if not (left and right and left.kind == right.kind and operator in {"=", "<>"}):
+        return UNKNOWN
+    if left.kind not in {"integer", "string"}:
         return UNKNOWN
     return Known(TRUE if (left.value == right.value) is (operator == "=") else FALSE)
 
@@ -339,6 +341,18 @@ def _is(node: exp.Expr, resolve: Resolve) -> Condition:
             return OPAQUE
 
 
+def _coalesce(node: exp.Expr, resolve: Resolve) -> Condition:
+    """Compile `coalesce(condition, false)` or `coalesce(condition, true)`."""
+    match [*node.iter_expressions()]:
+        case [condition, exp.Boolean(this=default)]:
+            part = compile_condition(condition, resolve)
+            if default:
+                return lambda values: Not(IsTruth(part(values), FALSE))
+            return lambda values: IsTruth(part(values), TRUE)
+        case _:
+            return OPAQUE
+
+
 def _prefix_match(node: exp.Expr, resolve: Resolve) -> Condition:
     """Compile LIKE or `starts_with`."""
     operand, argument = operand_of(node.this, resolve), evaluator(node.expression)
@@ -376,6 +390,7 @@ _CONVERSIONS: Final[dict[type[exp.Expr], Callable[[exp.Expr, Resolve], Condition
     exp.Column: _column,
     exp.Case: _case,
     exp.If: _case,
+    exp.Coalesce: _coalesce,
     exp.Between: _between,
     exp.In: _in,
     exp.ArrayContains: lambda node, resolve: _in_list(node.expression, node.this, resolve),

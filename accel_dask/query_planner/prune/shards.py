@@ -18,6 +18,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import by_period, in_null_row, in_shards
 from accel_dask.query_planner.prune.conditions import OPAQUE, Condition, compile_condition
 from accel_dask.query_planner.prune.links import Filtered, Link, joinable, links_of
+from accel_dask.query_planner.prune.operands import operand_of
 from accel_dask.query_planner.prune.outliers import split_routes, whole_shards
 from accel_dask.query_planner.prune.predicates import (
     TRUE,
@@ -28,7 +29,7 @@ from accel_dask.query_planner.prune.predicates import (
     shard_set,
 )
 from accel_dask.sql.bind.binder import Bindings, Filter, bind, datasets_of
-from accel_dask.sql.bind.sources import Operand, Place
+from accel_dask.sql.bind.sources import Definition, Operand, Place, Resolver
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.tree import Values
 
@@ -57,6 +58,7 @@ class Pruning:
         self.conditions: list[tuple[Condition, Filter, dict[int, set[int]]]] = []
         """Each condition, with the indexes of the columns that it reads of each instance."""
         self.links: list[Link] = []
+        self._computed: dict[Definition, Operand | None] = {}
         try:
             if bindings.is_complete:
                 for found in bindings.filters:
@@ -77,7 +79,7 @@ class Pruning:
         columns: dict[int, set[int]] = {}
 
         def resolve(column: exp.Column) -> Operand | None:
-            operand = found.resolver.operand(column)
+            operand = self._operand(found.resolver, column)
             for place in operand.places if operand else ():
                 columns.setdefault(place.table, set()).add(place.column)
             return operand
@@ -85,6 +87,16 @@ class Pruning:
         condition = compile_condition(found.expression, resolve)
         if condition is not OPAQUE:
             self.conditions.append((condition, found, columns))
+
+    def _operand(self, resolver: Resolver, column: exp.Column) -> Operand | None:
+        """Trace `column` to the tables, also if a subquery computes it as a function of a time."""
+        if (definition := resolver.definition(column)) is None:
+            return resolver.operand(column)
+        if definition not in self._computed:  # A chain of CTEs would take exponential time.
+            inner = Resolver(definition.scope, definition.scope.members)
+            found = operand_of(definition.expression, partial(self._operand, inner))
+            self._computed[definition] = None if inner.nullable else found
+        return self._computed[definition]
 
 
 Conditions = Sequence[tuple[Pruning, Values]]

@@ -9,8 +9,8 @@ An equality between two tables also restricts one table to the keys of the other
 
 If a condition refers to a column of a subquery or CTE, the column is traced to the underlying
 table. Tracing stops at any operator that depends on the unfiltered rows, such as LIMIT or a window
-function. It also stops at a GROUP BY unless the column is a grouping key. Unrecognized constructs
-filter nothing. This module performs no I/O.
+function. It also stops at a GROUP BY unless the column is a grouping key. A computed column is
+traced to its `Definition`. Unrecognized constructs filter nothing. This module performs no I/O.
 """
 
 from __future__ import annotations

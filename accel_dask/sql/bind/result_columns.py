@@ -11,6 +11,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.sources import (
     UNKNOWN_OUTPUT,
+    Definition,
     Joined,
     Output,
     OutputColumn,
@@ -129,6 +130,7 @@ def _union_column(first: OutputColumn, second: OutputColumn) -> OutputColumn:
     return first._replace(
         is_field=False,
         generators=(),
+        definition=None,
         origins=(*first.origins, *second.origins) if is_known else (),
         expressions=expressions,
         copy_of=(*first.copy_of, *second.copy_of) if first.copy_of and second.copy_of else (),
@@ -174,7 +176,8 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types, may_expand: bool) 
     unnested = next(filter(returns_rows, inner.walk()), None) if may_expand else None
     if unnested is not None and _may_be_several(unnested, types):
         return UNKNOWN_OUTPUT
-    column = OutputColumn(folded(name), expressions=(inner,), spelling=name)
+    definition = Definition(inner, joined)
+    column = OutputColumn(folded(name), expressions=(inner,), spelling=name, definition=definition)
     is_single = unnested is None or is_series(unnested.this)
     return Output((column,), is_complete=is_single and (is_plain or bool(name)))
 

@@ -89,6 +89,14 @@ and a condition on the column can be pushed down to each origin.
 """
 
 
+@dataclass(frozen=True, eq=False, slots=True)
+class Definition:
+    """The expression that computes a column of a subquery, with the tables that it reads."""
+
+    expression: exp.Expr
+    scope: Joined
+
+
 class OutputColumn(NamedTuple):
     """A column of a query or table."""
 
@@ -116,6 +124,8 @@ class OutputColumn(NamedTuple):
     """The name with its original letter case, as DuckDB shows it, or '' if that is unknown."""
     generators: tuple[exp.Expr, ...] = ()
     """The series in FROM, or the items of a VALUES list, that the column is a copy of."""
+    definition: Definition | None = None
+    """For a computed column, the expression to which a condition on it can be pushed down."""
 
     @classmethod
     def named(cls, spelling: str, kind: Type = UNKNOWN, origins: Origins = ()) -> OutputColumn:
@@ -153,9 +163,9 @@ class Output:
     def sealed(self) -> Output:
         """Return a copy that blocks filter pushdown to the underlying tables.
 
-        The copy has the same columns, but their `origins` are empty.
+        The copy has the same columns, but they have no `origins` and no `definition`.
         """
-        columns = tuple([one._replace(origins=()) if one.origins else one for one in self.columns])
+        columns = tuple([one._replace(origins=(), definition=None) for one in self.columns])
         return Output(columns, self.is_complete, self.are_all)
 
     def with_alias(self, alias: object) -> Output:
@@ -437,6 +447,7 @@ class Joined:
         return OutputColumn(
             name, type_of(key), origins, expressions=taken.expressions, copy_of=taken.copy_of,
             spelling=spelling, generators=taken.generators,
+            definition=taken.definition if found and found.is_certain else None,
         )  # fmt: skip
 
     def spelling_of(self, column: exp.Column) -> str:
@@ -614,6 +625,13 @@ class Resolver:
         if id(column) not in self._known:
             self._known[id(column)] = self._operand(column)
         return self._known[id(column)]
+
+    def definition(self, column: exp.Column) -> Definition | None:
+        """Return how a subquery computes `column`, if the condition can filter the subquery."""
+        key = self._scope.find(column)
+        member = self._targets.get(key[0]) if key else None
+        found = key[0].columns.get(key[1]) if key and member and member.is_certain else None
+        return found.definition if found else None
 
     def _operand(self, column: exp.Column) -> Operand | None:
         key = self._scope.find(column)

@@ -11,12 +11,14 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.sql.bind.known_values import assumed
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.calls import plain_arguments
 from accel_dask.sql.compose import Sql, String
-from accel_dask.sql.constants import DATE_TYPES, TIME_TYPES, is_plain_type, operands_of
+from accel_dask.sql.constants import DATE_TYPES, TIME_TYPES, Constant, is_plain_type, operands_of
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.functions.table import names_of
-from accel_dask.sql.nodes import bare, has_only, unparenthesized
+from accel_dask.sql.nodes import bare, clauses_of, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.constant_columns import is_replaceable
 from accel_dask.sql.rewrites.pull_up import replacing, required_span
@@ -62,7 +64,9 @@ def min_max_edits(names: Names, first: int) -> tuple[list[Edit], list[Extremum]]
             edits.append(replacing(call, argument))
             example = "'2000-01-01'" if kind in TIME_COLUMNS else "'1'"
             extrema.append(Extremum(number, index, isinstance(call, exp.Max), example))
-        edits.append(replacing(tables[number].parent or tables[number], ""))
+        select = tables[number].parent_select
+        assert select is not None
+        edits += [replacing(one, "") for one in clauses_of(select, "from_", "having")]
     return [*edits, *name_preserving_edits(names.parsed, edits)], extrema
 
 
@@ -75,9 +79,10 @@ def _calls_over(table: exp.Expr, names: Names) -> list[tuple[exp.Expr, exp.Expr,
     if select is None or not isinstance(select.parent, exp.Subquery | exp.CTE):
         return []
     is_whole = has_only(table, "this", "db", "catalog", "alias")
-    if not (is_whole and has_only(select, "expressions", "from_")) or not is_replaceable(
-        select.parent, names
-    ):
+    if not (is_whole and has_only(select, "expressions", "from_", "having")):
+        return []
+    having = select.args.get("having")
+    if not is_replaceable(select.parent, names) or (having and not _tests_for_rows(having, names)):
         return []
     calls, pending = list[tuple[exp.Expr, exp.Expr, int]](), [*map(bare, select.expressions)]
     while pending:
@@ -96,6 +101,23 @@ def _calls_over(table: exp.Expr, names: Names) -> list[tuple[exp.Expr, exp.Expr,
         elif not isinstance(node, exp.Literal):
             return []
     return calls
+
+
+def _tests_for_rows(having: exp.Expr, names: Names) -> bool:
+    """Return whether a clause is `HAVING count(*) > 0`, which Tableau adds to every aggregate.
+
+    It is true whenever the statistics have a minimum or maximum.
+    """
+    match unparenthesized(having.this):
+        case exp.GT(this=exp.Count(this=exp.Star() | exp.Literal()) as count, expression=limit):
+            is_plain = plain_arguments(count) is not None and not count.this.is_string
+            return is_plain and bool(assumed(names.parsed, limit, _is_zero))
+        case _:
+            return False
+
+
+def _is_zero(value: Constant) -> bool:
+    return (value.kind, value.value) == ("integer", 0)
 
 
 def monotonic_operand(node: exp.Expr) -> exp.Expr:

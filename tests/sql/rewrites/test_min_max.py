@@ -60,6 +60,8 @@ def uses_statistics(plan: QueryPlan) -> bool:
         "sales WHERE id > (SELECT max(id) FROM sales) - 100",
         "sales, (SELECT max(sold) AS newest FROM sales) m WHERE sold = m.newest",
         "sales JOIN (SELECT max(sold) AS newest FROM sales) m ON sold = m.newest",
+        "sales, (SELECT max(sold) AS d FROM sales HAVING (COUNT(1) > 0)) m WHERE sold = m.d",
+        "sales WHERE sold = (SELECT max(sold) FROM sales HAVING count(*) > 0)",
         "requests WHERE started > (SELECT max(started) FROM requests) - INTERVAL '5' HOUR",
         "requests WHERE CAST(started AS DATE) = (SELECT max(CAST(started AS DATE)) FROM requests)",
         "requests WHERE started >= (SELECT CAST(max(started) AS DATE) FROM requests)",
@@ -103,6 +105,8 @@ def test_integer_keeps_its_type(gateway: PlanningGateway) -> None:
         "sales WHERE sold = (SELECT max(sold) FROM sales WHERE id < 500)",
         "sales WHERE sold = (SELECT max(sold) FILTER (WHERE id < 500) FROM sales)",
         "sales WHERE sold = (SELECT max(sold) FROM sales HAVING count(*) < 5)",
+        "sales WHERE sold = (SELECT max(sold) FROM sales HAVING count(*) > 99999)",
+        "gaps WHERE small = (SELECT max(small) FROM gaps HAVING count(never) > 0)",
         "sales WHERE sold = (SELECT max(sold) FROM sales LIMIT 0)",
         "sales WHERE sold = (SELECT max(sold) FROM sales JOIN gaps ON id = small)",
         "sales WHERE id = (SELECT max(id) - count(*) + 5 FROM sales)",
@@ -118,6 +122,12 @@ def test_integer_keeps_its_type(gateway: PlanningGateway) -> None:
 )
 def test_other_subqueries_run(gateway: PlanningGateway, source: str) -> None:
     assert not uses_statistics(checked(gateway, COUNT + source))
+
+
+def test_having_is_checked_for_each_value(gateway: PlanningGateway) -> None:
+    sql = COUNT + "sales WHERE sold = (SELECT max(sold) FROM sales HAVING count(1) > {})"
+    plans = [checked(gateway, sql.format(limit)) for limit in (0, 99999, 0)]
+    assert [*map(uses_statistics, plans)] == [True, False, True]
 
 
 def test_expression_that_fails_for_the_actual_value_stays(gateway: PlanningGateway) -> None:
