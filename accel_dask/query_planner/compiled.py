@@ -180,7 +180,8 @@ class CompiledQuery:
     @cached_property
     def filter(self) -> Filter | None:
         """The WHERE clause as a filter for other statements, if it is simple enough."""
-        return filter_of(self.names, self._pruning)
+        found = filter_of(self.names, self._pruning)
+        return found and found._replace(is_cheap=self.estimator.needs_no_optimizer)
 
     @cached_property
     def conjunct_parameters(self) -> frozenset[int | None]:
@@ -264,7 +265,8 @@ class CompiledQuery:
         for number, choice in chosen.items():
             scans[number] = used[tables[number]] = choice.scan
         series = limited_series(parsed.series, own.values, scans, context) if parsed.series else ()
-        verdict = query.estimator.verdict(scans, series)
+        is_cheap = all(one.is_cheap for _, one, _ in own.filters)
+        verdict = query.estimator.verdict(scans, series, is_cheap=is_cheap)
         check_scan_limits(verdict, scans, context)
         seed = context.seed or arguments.text
         assignment = route(scans, context, seed, lambda: may_skip_parts(parsed))

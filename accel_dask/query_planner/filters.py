@@ -44,6 +44,8 @@ class Filter(NamedTuple):
     """The index of the table and the name of each column that it reads."""
     names: Names
     """The statement whose WHERE clause it is."""
+    is_cheap: bool = False
+    """See `Estimator.needs_no_optimizer`."""
 
     def is_period(self, routes: Sequence[DatasetRoute]) -> bool:
         """Return whether it is a range of Unix times, which belongs to the tile; see `_KINDS`."""

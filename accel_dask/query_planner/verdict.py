@@ -21,9 +21,9 @@ from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.functions.records import Group
 from accel_dask.sql.functions.table import REPEATABLE, names_where
-from accel_dask.sql.nodes import GROUPING_SETS, count_of, own_nodes
+from accel_dask.sql.nodes import GROUPING_SETS, count_of, own_nodes, unparenthesized
 from accel_dask.sql.tree import called
-from accel_dask.sql.types import Kind
+from accel_dask.sql.types import Kind, Type
 
 _MAX_ROWS: Final = 10**15
 """The largest row estimate. A query whose estimate is higher is treated as unbounded."""
@@ -44,6 +44,7 @@ _CHEAP_CALLS: Final = REPEATABLE & names_where(
 _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Is,
 )  # fmt: skip
+_EXPENSIVE_NODES: Final = frozenset([exp.Join, exp.Like, exp.ILike, exp.Collate])
 _COPYING: Final = (exp.Paren, exp.Coalesce, exp.Min, exp.Max)
 _FINAL_USES: Final = (exp.Select, exp.Alias, exp.Group, exp.Ordered, exp.Count)
 
@@ -66,8 +67,13 @@ class Estimator:
         bounds = _Bounds(names)
         self._bound, self._ctes = bounds.of(names.parsed.tree, 0), bounds.ctes
 
-    def verdict(self, scans: Sequence[Scan], series: Sequence[Series] = ()) -> Verdict:
-        """Return the cost estimate of a run that reads `scans` and generates `series`."""
+    def verdict(
+        self, scans: Sequence[Scan], series: Sequence[Series] = (), *, is_cheap: bool = True
+    ) -> Verdict:
+        """Return the cost estimate of a run that reads `scans` and generates `series`.
+
+        `is_cheap` is false if a filter that was compiled separately needs the optimizer.
+        """
         rows: dict[int, int | None] = {}
         unknown, scan_bytes = "", 0
         for scan in scans:
@@ -95,11 +101,14 @@ class Estimator:
             result_rows=result_rows,
             reason=reason,
             clause=clause,
-            is_small=len(scans) == 1 and is_small(scans[0]) and self._needs_no_optimizer,
+            is_small=is_cheap
+            and len(scans) == 1
+            and is_small(scans[0])
+            and self.needs_no_optimizer,
         )
 
     @cached_property
-    def _needs_no_optimizer(self) -> bool:
+    def needs_no_optimizer(self) -> bool:
         """Whether the statement is safe to run as written, also with a plan that has run before.
 
         The optimizer keeps an expression away from rows that a filter or a LIMIT removes, so no
@@ -108,7 +117,7 @@ class Estimator:
         """
         select, nodes = self._names.parsed.tree, self._names.parsed.nodes
         kinds = [*map(type, nodes)]
-        if kinds.count(exp.Select) != 1 or not {exp.Join, exp.Like, exp.ILike}.isdisjoint(kinds):
+        if kinds.count(exp.Select) != 1 or not _EXPENSIVE_NODES.isdisjoint(kinds):
             return False
         if exp.Order in kinds and exp.Limit in kinds and not select.args.get("group"):
             return False
@@ -129,8 +138,16 @@ class Estimator:
         while isinstance(use := value.parent, _COPYING):
             value = use
         if isinstance(use, _COMPARISONS):
-            return sum(bool(operand.find(exp.Column)) for operand in use.iter_expressions()) == 1
+            # An operand of another type would convert the column, and `x IN column` searches it.
+            others = [unparenthesized(one) for one in use.iter_expressions() if one is not value]
+            are_strings = all(one.is_string or self._is_plain(one, kind) for one in others)
+            return are_strings and not (use.args.get("field") or kind.element or kind.fields)
         return isinstance(use, _FINAL_USES)
+
+    def _is_plain(self, operand: exp.Expr, kind: Type) -> bool:
+        """Return whether `operand` is NULL, or a constant of the type `kind`."""
+        is_constant = not operand.find(exp.Column) and self._names.type_of(operand) == kind
+        return is_constant or isinstance(operand, exp.Null)
 
 
 def is_small(scan: Scan) -> bool:

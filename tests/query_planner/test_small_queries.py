@@ -19,6 +19,7 @@ from accel_dask.model.tenant import MIB
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.verdict import SMALL_ROWS
+from accel_dask.sql.cache import CacheBudget, StatementCache
 from flightsql_gateway.pipeline.execution.tickets import ticket_of
 
 LOOKUP = "SELECT * FROM events WHERE kind = 1"
@@ -73,6 +74,9 @@ def test_cheap_select_is_small(sql: str) -> None:
         "SELECT x FROM events WHERE s > coalesce(s, '') AND kind = 1",
         "SELECT s AS a FROM events WHERE upper(a) = 'A' AND kind = 1",
         "SELECT lower(max(s)) FROM events GROUP BY kind LIMIT 1",
+        "SELECT x FROM events WHERE s = 'b' COLLATE noaccent",
+        "SELECT x FROM events WHERE 'needle' IN s",
+        "SELECT x FROM events WHERE s = 1",
         "SELECT x FROM events ORDER BY ts DESC LIMIT 5",
         "SELECT unnest([x, kind]) FROM events",
         "SELECT x FROM events WHERE random() < 0.5",
@@ -83,6 +87,14 @@ def test_cheap_select_is_small(sql: str) -> None:
 )
 def test_other_statement_is_not_small(sql: str) -> None:
     assert not is_small(sql, context_of())
+
+
+@pytest.mark.parametrize(("condition", "expected"), [("s LIKE '%a%'", False), ("s = 'a'", True)])
+def test_separately_compiled_filter_counts(condition: str, expected: bool) -> None:
+    cache = StatementCache(CacheBudget(100, 2**24))
+    plan = plan_query(f"{LOOKUP} AND {condition}", context_of(), cache)
+    assert plan.filtered
+    assert plan.verdict.is_small is expected
 
 
 def test_table_must_be_small_and_on_one_host() -> None:

@@ -142,7 +142,7 @@ def test_explain_shows_the_constant(gateway: Gateway) -> None:
     world, _ = gateway
     world.app.pipeline.translation.now = lambda: dt.datetime.fromisoformat("2031-05-09")
     with flight(world) as connection, connection.cursor() as cursor:
-        cursor.execute("EXPLAIN FROM days WHERE day > current_date - 7")
+        cursor.execute("EXPLAIN FROM days WHERE day >= current_date - 7")
         assert "2031-05-02" in str(cursor.fetchall())
 
 

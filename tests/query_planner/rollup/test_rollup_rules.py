@@ -141,7 +141,8 @@ gap is not a dimension | select distinct on (gap) carrier from flights
 stddev(x) is not a measure | select stddev(x) from flights group by carrier
 sum() of an expression of x is not a measure | select sum(x + 1) from flights
 sum(big) is not a measure | select sum(big) from flights
-at is used at a finer grain than day | select min("at") from flights
+min(at) is not a measure | select min("at") from flights
+at is used at a finer grain than day | select count(distinct "at") from flights
 any_value(carrier) is not a measure | select any_value(carrier) from flights
 string_agg has additional arguments | select string_agg(name, ',' order by name) from flights
 max has additional arguments | select max(name, 2) from flights

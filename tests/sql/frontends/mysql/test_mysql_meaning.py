@@ -169,7 +169,7 @@ def test_any_value_returns_a_value_from_its_group(client):
 
 def test_date_format_of_a_constant_is_folded_for_pruning(client):
     plan = ask(client, "EXPLAIN SELECT id FROM t WHERE d >= DATE_FORMAT('2024-03-09', '%Y-%m-01')")
-    assert ">= DATE '2024-03-01'" in plan[-1][0]
+    assert ">= CAST('2024-03-01' AS DATE)" in plan[-1][0]
 
 
 def test_sql_select_limit_applies_to_queries_without_limit(client):
