@@ -36,7 +36,7 @@ from accel_dask.sql.calls import (
     without_filter,
 )
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
-from accel_dask.sql.functions.table import names_of
+from accel_dask.sql.functions.table import GROUPING_FUNCTIONS
 from accel_dask.sql.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
@@ -259,7 +259,7 @@ class TwoPhaseAggregation:
             if isinstance(node, exp.Literal | exp.Null | exp.Boolean):
                 # Such a node can be part of the syntax, as in `IS NULL` or `DECIMAL(9, 2)`.
                 continue
-            if called(node) in names_of("grouping") and not all(
+            if called(node) in GROUPING_FUNCTIONS and not all(
                 one.find(exp.Column) for one in node.iter_expressions()
             ):
                 raise NotMergeable("GROUPING refers to a constant")

@@ -46,7 +46,7 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.calls import calls_in, row_of
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
-from accel_dask.sql.functions.table import names_of
+from accel_dask.sql.functions.table import GROUPING_FUNCTIONS
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.nodes import bare, clauses_of, count_of, opaque_part, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, table_edit
@@ -312,7 +312,7 @@ def _check(select: exp.Select, names: Names, start: int, end: int) -> None:
             raise NotMergeable("an aggregate depends on the order of the rows")
     if any((count_of(one) or 0) > _MAX_COUNT for one in clauses_of(select, "limit", "offset")):
         raise NotMergeable("LIMIT or OFFSET is out of range")
-    if not names_of("grouping").isdisjoint(parsed.calls):
+    if not GROUPING_FUNCTIONS.isdisjoint(parsed.calls):
         raise NotMergeable("the query calls GROUPING")
 
 

@@ -28,6 +28,7 @@ def names_of(*functions: str) -> frozenset[str]:
 
 
 EXTRACTIONS: Final = names_of("date_part", "extract")
+GROUPING_FUNCTIONS: Final = names_of("grouping")
 TRUNCATIONS: Final = names_of("date_trunc")
 SIZED: Final = names_where(lambda row: row.is_sized)
 AGGREGATES: Final = names_where(lambda row: row.is_aggregate)

@@ -71,6 +71,7 @@ _MAX_FACTORS, _MAX_FACTOR = 3, 10**12
 """This many multiplications or divisions of up to this size leave `EPSILON` negligible."""
 _UNTYPED: Final = (exp.And, exp.DPipe, exp.Literal, exp.Not, exp.Null, exp.Or)
 """The nodes that DuckDB binds for all scalar operands."""
+_DATE_DIFF: Final = names_of("date_diff")
 _LONG_UNITS: Final = frozenset(["decade", "century", "millennium"])
 _MAX_LIMITS: Final = 2
 _END_OF_MILLENNIUM: Final = units_later(0, 3000 - 1970, "year")
@@ -291,7 +292,7 @@ class Inverter:
 
     def _count(self, node: exp.Expr, operand: exp.Expr, inner: str) -> Step | None:
         """Return the step for a function that counts the units in a time or an interval."""
-        if isinstance(node, exp.DateDiff) and called(node) in names_of("date_diff"):
+        if isinstance(node, exp.DateDiff) and called(node) in _DATE_DIFF:
             unit, is_start = unit_of(node).removesuffix("s"), operand is node.expression
             other = self.constant(node.this if is_start else node.expression)
             is_known = inner in TIMES and unit in UNITS.keys() - {"week"}
