@@ -313,6 +313,7 @@ class CompiledQuery:
             misses={found.tables[number]: miss for number, miss in found.misses.items()},
             not_repeatable=self._not_repeatable,
             statement=examined._bound,  # noqa: SLF001 - the same class
+            values=arguments.values,
             filtered=frozenset([one for _, found, _ in arguments.filters for one in found.columns]),
             candidate=self._tiles.candidate(printer, run, values, assignment, context),
         )

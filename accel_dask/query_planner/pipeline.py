@@ -20,6 +20,7 @@ from accel_dask.query_planner.compiled import (
 )
 from accel_dask.query_planner.filters import Arguments, Split, split
 from accel_dask.query_planner.plan import PartInput, PlanContext, QueryPlan
+from accel_dask.query_planner.rollup.conditions import storable_parameters
 from accel_dask.sql.bind.lineage import Lineage, lineage_of
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
@@ -94,7 +95,10 @@ def divided(
 
     def is_filter(part: Part) -> bool:
         query, routes, _ = _compiled_part(statement, context, cache, compile_lock, part)
-        return bool(query and query.filter and not query.filter.is_period(routes))
+        if query is None or query.filter is None:
+            return False
+        # A rollup is matched with these conditions, so they belong to the tile.
+        return not (query.filter.is_period(routes) or storable_parameters(query.names, routes))
 
     whole = statement.fingerprint
     parts = cache.get(Split, _inputs(context), whole)

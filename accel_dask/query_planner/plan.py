@@ -275,6 +275,8 @@ class QueryPlan:
     """The reason why two runs on the same data could give different results, or '' if none."""
     statement: Names | None = field(default=None, repr=False, compare=False)
     """The bound statement. All plans from one compilation share this object."""
+    values: Sequence[str] = field(default=(), repr=False, compare=False)
+    """The SQL of the parameters that have replaced the literals of `statement`."""
     filtered: frozenset[tuple[int, str]] = field(default=frozenset(), repr=False, compare=False)
     """The columns of the filters that were compiled apart from `statement`; see `Filter`."""
     candidate: object = field(default=None, repr=False, compare=False)

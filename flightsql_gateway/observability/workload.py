@@ -11,7 +11,7 @@ import logging
 import random
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary, ref
@@ -27,6 +27,7 @@ from accel_dask.model.rollup_workload import (
 )
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.rollup.conditions import storable_parameters
 from accel_dask.query_planner.rollup.suggestions import TableRequirement, bound_requirements
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scopes import Names
@@ -66,14 +67,35 @@ _STALE_SECONDS: Final = 600.0
 """A report is discarded if the master has not collected it within this time."""
 _MAX_COMBINATIONS: Final = 32
 """The number of combinations of filters for which a statement's requirements are kept."""
+RECURRING_ROUNDS: Final = 3
+"""A condition can become a dimension once its constant has occurred in this many rounds.
+
+The value of a slider or a search field is the same for all tiles of a page, but rarely recurs.
+"""
+_MAX_CONSTANTS: Final = 1024
 
 _Filtered = frozenset[tuple[int, str]]
 _Requirements = tuple[TableRequirement, ...]
 
 
+class _Variant(NamedTuple):
+    """What the requirements of a run depend on, apart from its compiled statement."""
+
+    filtered: _Filtered
+    constants: tuple[tuple[int, str], ...]
+    """The number and the value of each parameter that has a recurring constant."""
+
+
+class _Analysis(NamedTuple):
+    parameters: Mapping[int, str]
+    """See `storable_parameters`."""
+    requirements: Memo[_Variant, _Requirements]
+
+
 class _Run(NamedTuple):
     statement: ref[Names]
     filtered: _Filtered
+    values: Sequence[str]
     cpu_ms: float
     rollups: tuple[tuple[DatasetId, str], ...]
     """The rollups that the query read, as pairs of a dataset and its rollup names."""
@@ -102,10 +124,30 @@ class _TenantQueries:
     cannot push them out of the sample.
     """
     others: _Queue = field(default_factory=_Queue)
-    analyzed: WeakKeyDictionary[Names, Memo[_Filtered, _Requirements]] = field(
-        default_factory=WeakKeyDictionary
-    )
+    analyzed: WeakKeyDictionary[Names, _Analysis] = field(default_factory=WeakKeyDictionary)
     """The requirements of each statement, for as long as its compilation is cached."""
+    rounds: int = 0
+    occurrences: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """By the hash of a column and a constant, the number of rounds with it and the latest one."""
+
+    def is_recurring(self, column: str, constant: str) -> bool:
+        """Count a condition in the current round, and return whether its constant recurs."""
+        key = hash((column, constant))
+        count, latest = self.occurrences.pop(key, (0, 0))
+        count += latest != self.rounds
+        self.occurrences[key] = count, self.rounds
+        if len(self.occurrences) > _MAX_CONSTANTS:
+            del self.occurrences[next(iter(self.occurrences))]
+        return count >= RECURRING_ROUNDS
+
+    def variant(self, statement: Names, run: _Run) -> _Variant:
+        """Count the constants of `run`. A statement that was never analyzed has none."""
+        known = self.analyzed.get(statement)
+        columns = known.parameters.items() if known else ()
+        recurring = [
+            (n, run.values[n]) for n, one in columns if self.is_recurring(one, run.values[n])
+        ]
+        return _Variant(run.filtered, tuple(recurring))
 
     def take_earned_seconds(self) -> float:
         """Return the CPU seconds added to the analysis budget since the last call."""
@@ -121,7 +163,7 @@ class _Sample:
 
     weight: float
     """Each query in the sample represents this many executed queries."""
-    waiting: list[tuple[Names, list[_Run]]] = field(default_factory=list)
+    waiting: list[tuple[tuple[Names, _Variant], list[_Run]]] = field(default_factory=list)
     analyzed: list[tuple[_Requirements, list[_Run]]] = field(default_factory=list)
 
 
@@ -148,7 +190,9 @@ class WorkloadSampler:
         if is_large and plan.statement is not None and len(plan.sql) <= MAX_LENGTH:
             queries = self._tenants[plan.tenant]
             queue = queries.others if rollups else queries.scans
-            queue.runs.append(_Run(ref(plan.statement), plan.filtered, cpu_ms, rollups))
+            queue.runs.append(
+                _Run(ref(plan.statement), plan.filtered, plan.values, cpu_ms, rollups)
+            )
             queue.count += 1
             queue.unpaid_ms += cpu_ms
 
@@ -213,34 +257,32 @@ class WorkloadSampler:
         A query with a cached analysis is counted immediately. The other queries are added to
         `samples`.
         """
+        queries.rounds += 1
         own = [self._sample(queue, queries) for queue in (queries.scans, queries.others)]
         samples += own
         yield True
         while unfinished := [sample for sample in own if sample.waiting]:
             for sample in unfinished:
-                statement, group = sample.waiting.pop()
-                filtered = group[0].filtered
-                if (found := _reportable(statement, filtered, tenant, routing)) is not None:
-                    known = queries.analyzed.setdefault(statement, Memo(_MAX_COMBINATIONS))
-                    known.put(filtered, found)
-                sample.analyzed.append((found or (), group))
+                (statement, variant), group = sample.waiting.pop()
+                found = _reportable(statement, variant, tenant, routing, queries.analyzed)
+                sample.analyzed.append((found, group))
                 yield True
 
     def _sample(self, queue: _Queue, queries: _TenantQueries) -> _Sample:
         """Empty `queue`. Count the queries that have a cached analysis, and return the others."""
         runs, weight = queue.take()
-        groups: dict[tuple[Names, _Filtered], list[_Run]] = {}
+        groups: dict[tuple[Names, _Variant], list[_Run]] = {}
         for run in runs:
             if (statement := run.statement()) is not None:
-                groups.setdefault((statement, run.filtered), []).append(run)
+                groups.setdefault((statement, queries.variant(statement, run)), []).append(run)
             for dataset, names in run.rollups:
                 if read := [n for n in names.split(", ") if n.startswith(AUTOMATIC_PREFIX)]:
                     self._read.setdefault(dataset, set()).update(read)
         sample = _Sample(weight)
-        for (statement, filtered), group in groups.items():
+        for (statement, variant), group in groups.items():
             known = queries.analyzed.get(statement)
-            if known is None or (requirements := known.get(filtered)) is None:
-                sample.waiting.append((statement, group))
+            if known is None or (requirements := known.requirements.get(variant)) is None:
+                sample.waiting.append(((statement, variant), group))
             else:
                 self._count(requirements, group, weight)
         # Each group's chance to be analyzed next is proportional to its CPU time.
@@ -296,25 +338,32 @@ def _cpu_ms(runs: list[_Run]) -> float:
 
 
 def _reportable(
-    names: Names, filtered: _Filtered, tenant: TenantId, routing: RoutingTable
-) -> _Requirements | None:
-    """Return the requirements to report, or None if the statement does not fit `routing`."""
+    names: Names,
+    variant: _Variant,
+    tenant: TenantId,
+    routing: RoutingTable,
+    analyzed: MutableMapping[Names, _Analysis],
+) -> _Requirements:
+    """Return the requirements to report. Add them to `analyzed` if the statement fits `routing`."""
+    parameters: dict[int, str] = {}
+    requirements: _Requirements = ()
     try:
         routes = resolve(names.parsed, tenant, routing)
         if [one.columns for one in routes] != [one.route.columns for one in names.scans.values()]:
-            return None
-        requirements = bound_requirements(names, routes, filtered)
+            return ()
+        parameters = storable_parameters(names, routes)
+        found = bound_requirements(names, routes, variant.filtered, None, dict(variant.constants))
+        requirements = tuple(one for one in found if _fits(one, routing))
     except AccelError:  # A dataset has been dropped.
-        return None
+        return ()
     except Exception as error:  # A bug in the analysis must not affect the gateway's registration.
         log.exception("Cannot analyze a query for rollups.", exc_info=without_text(error))
-        return ()
-    return tuple(
-        found
-        for found in requirements
-        if sum(shard.rows or 0 for shard in routing.datasets[found.dataset].shards) >= MIN_ROWS
-        and len(
-            "".join([*map(str, found.requirement.dimensions), *found.requirement.measures]).encode()
-        )
-        <= _MAX_REQUIREMENT_BYTES
-    )
+    known = analyzed.setdefault(names, _Analysis(parameters, Memo(_MAX_COMBINATIONS)))
+    return known.requirements.put(variant, requirements)
+
+
+def _fits(found: TableRequirement, routing: RoutingTable) -> bool:
+    """Return whether the dataset is large enough for a rollup, and the requirement is short."""
+    rows = sum(shard.rows or 0 for shard in routing.datasets[found.dataset].shards)
+    text = "".join([*map(str, found.requirement.dimensions), *found.requirement.measures])
+    return rows >= MIN_ROWS and len(text.encode()) <= _MAX_REQUIREMENT_BYTES

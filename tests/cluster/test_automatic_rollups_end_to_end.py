@@ -33,6 +33,7 @@ TILES = (
     "SELECT sum(price * quantity + 98765) AS revenue FROM sales WHERE {} AND channel <> 'c1'",
     "SELECT date_trunc('day', ts) AS day, count(*) AS n FROM sales WHERE {} GROUP BY 1 ORDER BY 1",
     "SELECT count(DISTINCT store) AS stores FROM sales WHERE {}",
+    "SELECT count(*) AS n FROM sales WHERE {} AND price * quantity < 987.65",
     (
         "SELECT region, max(price) AS top FROM sales JOIN stores USING (store) WHERE {} "
         "GROUP BY region ORDER BY top DESC, region LIMIT 10"
@@ -78,6 +79,7 @@ def test_dashboard_reads_rollups_that_nobody_declared(tmp_path: Path, alteration
             printed = CliRunner().invoke(app, ["residency", "acme.sales", *config]).output
             assert "auto_" in printed
             assert "98765" not in shown + printed
+            assert "987.65" not in shown + printed
             for log in cluster.directory.rglob("*.log"):
                 assert "+ 98765" not in log.read_text(errors="replace")
             change = ["dataset", "set", "acme.sales", "automatic_rollups=off", *config]

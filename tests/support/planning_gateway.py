@@ -9,7 +9,7 @@ import datetime as dt
 import random
 from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, Final
 
@@ -104,8 +104,12 @@ def planning_gateway(
     *,
     tables: Mapping[str, tuple[str, str]] = TABLES,
     replicated: Set[str] = frozenset(["products"]),
+    counts_values: bool = False,
 ) -> Iterator[PlanningGateway]:
-    """Yield a gateway whose executors on `hosts` hosts share the shards of `tables`."""
+    """Yield a gateway whose executors on `hosts` hosts share the shards of `tables`.
+
+    With `counts_values`, the gateway knows the number of distinct values in each column.
+    """
     with duckdb.connect(config={"threads": "1"}) as plain, closing(MemoryStore()) as store:
         without_rewrites(plain)
         shards = {}
@@ -121,7 +125,12 @@ def planning_gateway(
         world = world_of(
             random.Random(0), plain, shards, replicated, hosts, columns, declared, is_regular=True
         )
-        datasets = world.context.routing.datasets
+        datasets = dict(world.context.routing.datasets)
+        for dataset, route in datasets.items() if counts_values else ():
+            (counts,) = plain.sql(
+                f"SELECT count(DISTINCT COLUMNS(*)) FROM {dataset.name}"
+            ).fetchall()
+            datasets[dataset] = replace(route, distinct_values=counts)
         table = RoutingTable(1, datasets, {ACME: quota or Quota()}, {}, b"key", datasets)
         table.access = {ACME: access}
         app = GatewayApp(GatewaySettings(port=0, compile_cpu_percent=100), store)

@@ -216,6 +216,7 @@ KINDS: Final = {
     "outer attribute": _TILES[7],
     "duration": "SELECT avg(date_diff('minute', ts, shipped)) AS wait FROM sales WHERE {when}",
     "guarded filter": "SELECT count(*) AS n FROM sales WHERE {when} AND quantity % 2 = 1",
+    "stored condition": "SELECT count(*) AS n FROM sales WHERE {when} AND price > 12.5",
     "subquery": (
         "SELECT max(total) AS best FROM (SELECT date_trunc('day', ts), sum(price) AS total "
         "FROM sales WHERE {when} GROUP BY 1)"
@@ -232,7 +233,7 @@ PAGE_ROLLUPS: Final = tuple(
     for name, rest in {
         "kinds": "payload->>'kind'; count(*), avg(date_diff('minute', ts, shipped))",
         "customers": "; bitstring_agg(customer, 0, 499)",
-        "quantities": "quantity; count(*)",
+        "quantities": "quantity, price > 12.5; count(*)",
         "regions": "stores[store = store].region; sum(price)",
     }.items()
 )
@@ -240,6 +241,7 @@ ROLLUP_OF: Final = {
     "expression": "kinds",
     "duration": "kinds",
     "guarded filter": "quantities",
+    "stored condition": "quantities",
     "distinct": "customers",
     "percentile": "quantities",
     "attribute": "regions",

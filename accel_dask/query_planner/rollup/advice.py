@@ -28,6 +28,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.rollups import StoredRollup
 from accel_dask.query_planner.plan import Miss, QueryPlan
 from accel_dask.query_planner.prune.bounds import unix_columns
+from accel_dask.query_planner.rollup.conditions import storable_parameters
 from accel_dask.query_planner.rollup.match import NoMatch
 from accel_dask.query_planner.rollup.rollups import TOO_LARGE
 from accel_dask.query_planner.rollup.suggestions import bound_requirements
@@ -80,7 +81,8 @@ def why_no_rollup(
         reason = f"{miss.rollup} fits but {miss.reason}; {miss.remedy}"
     else:
         found: dict[int, RollupRequirement | NoMatch] = {}
-        bound_requirements(names, routes, plan.filtered, found)
+        constants = {n: plan.values[n] for n in storable_parameters(names, routes)}
+        bound_requirements(names, routes, plan.filtered, found, constants)
         required = found.get(number) or NoMatch("the query samples or pivots the table")
         if isinstance(required, NoMatch):
             reason = f"{required}; {required.remedy}"

@@ -15,6 +15,7 @@ from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.calls import distinct_argument, plain_arguments, without_filter
 from accel_dask.sql.nodes import has_only
 from accel_dask.sql.rewrites.session_zone import unit_of
+from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import IS_PLUS, called, parameter_of, span_of
 from accel_dask.sql.types import BOOLEAN, INTERVAL
 
@@ -68,9 +69,20 @@ def distinct_values(call: exp.Expr, resolve: Resolve, leaves: Container[int] = (
     return typed(syntax.within_limits(argument), lambda column: column)
 
 
-def row_expression(node: exp.Expr, resolve: Resolve) -> Expression:
+def row_expression(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) -> Expression:
     """Return the typed form of the scalar expression `node`; see `measure_argument`."""
-    return typed(syntax.within_limits(_converted(node, resolve)), lambda column: column)
+    return typed(syntax.within_limits(_converted(node, resolve, leaves)), lambda column: column)
+
+
+def with_markers(node: exp.Expr, resolve: Resolve) -> Expression:
+    """Return the untyped form of `node`, in which each parameter is a string with its marker."""
+    numbers = {id(one): n for one in node.walk() if (n := parameter_of(one)) is not None}
+
+    def leaf(one: exp.Expr) -> Expression:
+        number = numbers.get(id(one))
+        return resolve(one) if number is None else Expression("STRING", value=marker(number))
+
+    return syntax.within_limits(_converted(node, leaf, numbers))
 
 
 def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) -> Expression:  # noqa: C901, PLR0911, PLR0912 - one per node
@@ -110,6 +122,8 @@ def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) ->
             return syntax.call_of(called(node), (part, *each(time)))
         case exp.Interval(this=exp.Literal() as count) if parameter_of(count) is None:
             return _interval(count.name, node.text("unit"))
+        case exp.Interval(this=exp.Literal() as text) if id(text) in leaves and not node.unit:
+            return syntax.cast_to(resolve(text), INTERVAL)
         case exp.Func() if called(node):
             return syntax.call_of(called(node), each(*_arguments(node)))
         case _:

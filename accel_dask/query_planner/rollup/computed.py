@@ -29,7 +29,8 @@ from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
-from accel_dask.query_planner.rollup.stored import has_period, is_epoch
+from accel_dask.query_planner.rollup.conditions import Condition, Constants, comparisons_in
+from accel_dask.query_planner.rollup.stored import has_period, is_epoch, rollups_of
 from accel_dask.sql.bind.identity import notation, same_expression
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -50,7 +51,16 @@ _CONNECTIVES: Final = frozenset(["AND", "NOT", "OR"])
 class ComputedDimensions:
     """Replaces the expressions of one SELECT with the dimensions of one rollup at a time."""
 
-    def __init__(self, scope: SelectScope, scan: Scan, names: Names, resolve: Resolve) -> None:
+    def __init__(
+        self,
+        scope: SelectScope,
+        scan: Scan,
+        names: Names,
+        resolve: Resolve,
+        constants: Constants | None,
+    ) -> None:
+        """See `RollupMatch` for `constants`."""
+        self._constants = constants
         self._scope, self._resolve, self._parsed = scope, resolve, names.parsed
         self._table = folded(scan.reference.node.alias_or_name)
         self._is_optional = not names.bindings.keeps_rows(scan.reference.node, scope.select)
@@ -153,11 +163,25 @@ class ComputedDimensions:
     def _expression(self, node: exp.Expr) -> Expression | None:
         if id(node) not in self._converted:
             try:
-                found = row_expression(node, self._own_column)
+                found = row_expression(node, self._leaf, comparisons_in(node))
             except UnsupportedExpression:
                 found = None
             self._converted[id(node)] = found
         return self._converted[id(node)]
+
+    def _leaf(self, node: exp.Expr) -> Expression:
+        """Convert a column, or a comparison that has parameters."""
+        if isinstance(node, exp.Column):
+            return self._own_column(node)
+        condition = Condition.of(node, self._own_column)
+        if self._constants is None:
+            stored = self._route.derive(rollups_of).conditions
+            found = condition.assumed(stored, self._parsed.assumptions)
+        else:
+            found = condition.given(self._constants)
+        if found is None:
+            raise UnsupportedExpression("it has a parameter")
+        return found
 
     def _own_column(self, column: exp.Expr) -> Expression:
         found = self._resolve(column)

@@ -35,6 +35,7 @@ from accel_dask.query_planner.percentiles import Percentile, percentile_of, row_
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
+from accel_dask.query_planner.rollup.conditions import Constants
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.binder import reads_no_columns
 from accel_dask.sql.bind.scans import Scan
@@ -184,8 +185,18 @@ def _around_parameters(call: exp.Expr) -> Iterator[exp.Expr]:
 class RollupMatch:
     """Determines whether one SELECT can read a rollup in place of one of its tables."""
 
-    def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
+    def __init__(
+        self,
+        select: exp.Select,
+        scan: Scan,
+        text: SplicedText,
+        names: Names,
+        constants: Constants | None = None,
+    ) -> None:
         """Analyze `select`.
+
+        With `constants`, the result holds only if those parameters have those values. Otherwise,
+        it holds for all values that satisfy the statement's assumptions.
 
         Raises:
             NoMatch: If the SELECT cannot use any rollup.
@@ -198,7 +209,7 @@ class RollupMatch:
         self.times: Final = TimeUses(self._scope, scan, text, names)
         # A cycle would keep the statement in memory until the next garbage collection.
         resolve = partial(type(self)._measure_column, weakref.proxy(self))  # noqa: SLF001
-        self.computed: Final = ComputedDimensions(self._scope, scan, names, resolve)
+        self.computed: Final = ComputedDimensions(self._scope, scan, names, resolve, constants)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
         self.correlated: list[exp.Column] = []

@@ -69,6 +69,8 @@ class Rollups(NamedTuple):
     """The names of the columns from which some rollup computes a dimension."""
     times: frozenset[int]
     """The constant times in measures and dimensions, in microseconds since 1970."""
+    conditions: Mapping[str, frozenset[str]]
+    """By the name of a column, the keys of the conditions on it that are part of a dimension."""
 
 
 def rollups_of(route: DatasetRoute) -> Rollups:
@@ -78,11 +80,16 @@ def rollups_of(route: DatasetRoute) -> Rollups:
     columns = tuple(n for n, column in enumerate(route.columns) if column.name in truncated)
     nodes = [node for one in files for _, node in one.table.computed]
     inputs = frozenset(column.value for node in nodes for column in node.columns)
+    conditions: dict[str, frozenset[str]] = {}
+    for part in (part for node in nodes for part in node.walk() if part.type == BOOLEAN):
+        for column in part.columns:
+            conditions[column.value] = conditions.get(column.value, frozenset()) | {part.key}
     nodes += filter(None, (found.argument for one in files for found, _ in one.table.measures))
     strings = (one.value[1:-1] for node in nodes for one in node.walk() if one.operator == "STRING")
     times = frozenset(filter(None, (instant(text, has_zone=True) for text in strings)))
     eras = tuple((typical_era(route, column), unix_ticks(route, column)) for column in columns)
-    return Rollups(files, tuple(one.key for one in files), columns, eras, inputs, times)
+    keys = tuple(one.key for one in files)
+    return Rollups(files, keys, columns, eras, inputs, times, conditions)
 
 
 def has_period(node: Expression, route: DatasetRoute) -> bool:

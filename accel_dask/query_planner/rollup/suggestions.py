@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence, Set
 from dataclasses import dataclass, field, replace
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -37,6 +38,7 @@ from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
+from accel_dask.query_planner.rollup.conditions import Constants
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.stars import star_of
 from accel_dask.query_planner.rollup.stored import has_period
@@ -82,11 +84,13 @@ def bound_requirements(
     routes: Sequence[DatasetRoute],
     filtered: Set[tuple[int, str]] = frozenset(),
     outcomes: dict[int, RollupRequirement | NoMatch] | None = None,
+    constants: Constants = MappingProxyType({}),
 ) -> tuple[TableRequirement, ...]:
     """Return the requirements of a bound statement. `routes` has the route of each table.
 
     `filtered` lists further columns that must be dimensions, each with the index of its table.
     `outcomes` receives the requirement of each table by its index, or the reason why it has none.
+    A condition becomes a dimension if `constants` has its parameters; see `storable_parameters`.
     """
     outcomes = {} if outcomes is None else outcomes
     scans = [
@@ -99,9 +103,10 @@ def bound_requirements(
     for number, (scan, own_rows) in enumerate(zip(scans, rows, strict=True)):
         if own_select(scan.reference.node) is None:
             continue
-        required = _with_attributes(names, number, scan.route, rows, filtered)
+        required = _with_attributes(names, number, scan.route, rows, filtered, constants)
         if not isinstance(required, RollupRequirement):
-            required = _requirement(names, scan, {n for table, n in filtered if table == number})
+            plain = {name for table, name in filtered if table == number}
+            required = _requirement(names, scan, plain, constants)
         outcomes[number] = required
         if isinstance(required, RollupRequirement):
             found.append(TableRequirement(scan.route.dataset_id, required, own_rows / sum(rows)))
@@ -114,6 +119,7 @@ def _with_attributes(
     route: DatasetRoute,
     rows: Sequence[int],
     filtered: Set[tuple[int, str]],
+    constants: Constants,
 ) -> RollupRequirement | NoMatch | None:
     """Return what a table's rollup needs to replace the joins with smaller tables, if any."""
     star = star_of(names, fact) if rows[fact] > min(rows) else None
@@ -132,16 +138,18 @@ def _with_attributes(
     columns = {name for table, name in places if table == statement.fact}
     columns.update(one.name for one in statement.attributes if mentions(folded(one.name)))
     columns.update(str(star.joins[table].flag) for table in removed)
-    return _requirement(statement.names, scan, columns)
+    return _requirement(statement.names, scan, columns, constants)
 
 
-def _requirement(names: Names, scan: Scan, plain: Set[str]) -> RollupRequirement | NoMatch:
+def _requirement(
+    names: Names, scan: Scan, plain: Set[str], constants: Constants
+) -> RollupRequirement | NoMatch:
     """Return what a rollup needs to replace `scan`. The columns `plain` must be dimensions."""
     select, dataset = own_select(scan.reference.node), scan.route.dataset_id
     assert select is not None
     text = SplicedText(names.parsed, numbered_marks(names.parsed))
     try:
-        match = _Requirements(select, scan, text, names)
+        match = _Requirements(select, scan, text, names, constants)
         dimensions, measures = match.required(plain)
         rollup = Rollup(
             name="needed",
@@ -152,7 +160,7 @@ def _requirement(names: Names, scan: Scan, plain: Set[str]) -> RollupRequirement
         requirement = content_of(dataset, rollup, scan.route.columns)
         # Some obstacles appear only when the SELECT is rewritten, such as a result column's name.
         table = rollup_table(dataset, rollup, scan.route.columns)
-        RollupMatch(select, scan, text, names).edits(table)
+        RollupMatch(select, scan, text, names, constants).edits(table)
     except (NoMatch, AccelError, RecursionError) as error:
         return _obstacle(error)
     if bits_of(requirement.measures):  # Otherwise, queries with and without GROUP BY count as one.
@@ -225,8 +233,10 @@ def _is_spread(route: DatasetRoute) -> bool:
 class _Requirements(RollupMatch):
     """Collects the dimensions and measures that a rollup must have for a SELECT to use it."""
 
-    def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
-        super().__init__(select, scan, text, names)
+    def __init__(
+        self, select: exp.Select, scan: Scan, text: SplicedText, names: Names, constants: Constants
+    ) -> None:
+        super().__init__(select, scan, text, names, constants)
         self._uses: dict[str, _Uses] = {}
         self._expressions: dict[str, Expression] = {}
         self._tests: list[tuple[exp.Column, Expression]] = []

@@ -21,7 +21,12 @@ from accel_dask.query_planner.pipeline import compiled, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan, UsedDataset, Verdict
 from accel_dask.sql.cache import CacheBudget, StatementCache
 from accel_dask.sql.frontends.duckdb.statement import Statement
-from flightsql_gateway.observability.workload import BURST_SECONDS, CPU_SHARE, WorkloadSampler
+from flightsql_gateway.observability.workload import (
+    BURST_SECONDS,
+    CPU_SHARE,
+    RECURRING_ROUNDS,
+    WorkloadSampler,
+)
 
 ACME, RIVAL = (DatasetId(TenantId(tenant), "sales") for tenant in ("acme", "rival"))
 ROWS = 1_000_000
@@ -96,6 +101,40 @@ def test_filters_that_are_compiled_apart_need_dimensions() -> None:
     (report,) = reported(counter)
     found = sorted(sorted(map(str, one.requirement.dimensions)) for one in report.counts)
     assert found == [["kind", "price"], ["kind", "store"]]
+
+
+@pytest.mark.parametrize(
+    ("condition", "dimension"),
+    [
+        ("price > 0", "price > 0"),
+        ("price NOT IN (1, 2)", "NOT (price IN (1, 2))"),
+        ("price > {page}", "price"),
+        ("price > 0 AND price < {page}", "price"),
+        ("price = 7", "price"),
+        ("store > 0", "store"),
+    ],
+)
+def test_only_a_recurring_condition_on_many_values_is_a_dimension(
+    condition: str, dimension: str
+) -> None:
+    counter, cache = WorkloadSampler(cpu_time=float), StatementCache()
+    executors = (executor_route([Attachment("sales", 1, "a")]),)
+    route = replace(ROUTE, executors=executors, distinct_values=(20, 3, 50_000))
+    routing = RoutingTable(1, {ACME: route}, {}, {}, b"")
+    reports: list[WorkloadReport] = []
+    for page in range(RECURRING_ROUNDS + 1):
+        for kind in range(12):
+            sql = (
+                f"SELECT count(*) FROM sales WHERE kind = {kind} AND {condition.format(page=page)}"
+            )
+            counter.ran(plan_query(sql, PlanContext(tenant=ACME.tenant, routing=routing), cache), 9)
+        counter.report(page, lambda: routing, reports.extend)
+    *earlier, last = [
+        {str(dimension) for one in report.counts for dimension in one.requirement.dimensions}
+        for report in reports
+    ]
+    assert earlier == [{"kind", condition.split(maxsplit=1)[0]}] * RECURRING_ROUNDS
+    assert last == {"kind", dimension}
 
 
 def test_constants_of_measures_distinguish_requirements() -> None:
