@@ -9,6 +9,8 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final, NoReturn
 
+from msgspec import structs
+
 from accel_dask.access.claims import only_claims
 from accel_dask.errors import AccelError, QueryCancelled, QueryError, ResourceExhausted
 from accel_dask.query_planner.plan import QueryPlan
@@ -156,7 +158,9 @@ class SharedScans:
             limits = replace(
                 plan.limits, max_result_rows=_MAX_ROWS, max_result_bytes=min(_MAX_BYTES, memory)
             )
-            shared = replace(plan, fragments=(run.scan.fragment,), limits=limits)
+            # The scan has a join and the expressions of other tiles, so it needs the optimizer.
+            verdict = structs.replace(plan.verdict, is_small=False)
+            shared = replace(plan, fragments=(run.scan.fragment,), limits=limits, verdict=verdict)
             order = Order(
                 query_id=running.record.query_id,
                 user=query.principal.user,

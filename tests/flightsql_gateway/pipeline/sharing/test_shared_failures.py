@@ -129,6 +129,12 @@ def test_first_statement_of_a_page_runs_alone(site: Site) -> None:
     assert site.show(12, [TOTAL]) == [False]
 
 
+def test_shared_scan_is_not_small_because_its_first_tile_is(site: Site) -> None:
+    site.show(10)
+    assert site.show(11) == [False, True]
+    assert [ticket.is_small for ticket in site.executor.tickets] == [True] * 5 + [False]
+
+
 def test_prediction_follows_the_latest_page(site: Site) -> None:
     site.show(10)
     assert site.show(11, [COUNT, TOP]) == [False, True]
