@@ -18,9 +18,10 @@ condition. For example, `sum(CASE WHEN x IS NOT NULL THEN 1 ELSE 0 END)` needs o
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import reduce
 from typing import Final, NamedTuple, Protocol
 
 from accel_dask.model.datasets.measures.expressions import cast, typed
@@ -41,6 +42,7 @@ from accel_dask.model.datasets.measures.syntax import (
     pieces_of,
 )
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.query_planner.rollup.polynomials import Term, is_joined, own_product, terms_of
 from accel_dask.sql import compose
 from accel_dask.sql.compose import Sql, String, concatenated, identifier, joined
 from accel_dask.sql.functions.records import Function
@@ -198,13 +200,36 @@ class AggregateRewrite:
             cases = joined(" ", [Sql("WHEN {} THEN {}", *arm) for arm in arms])
             return Sql("CASE {} ELSE {} END", cases, otherwise)
         if node.operator == "*" and node.type.is_exact and function in {"sum", "count"}:
-            for factor, other in (operands, operands[::-1]):
-                if self._is_fixed(factor):
-                    part, value = self._partial(Measure(function, other)), self._fixed(factor)
-                    if function == "count":
-                        return _unless_null(value, part)
-                    return Sql("CAST({} * {} AS {})", part, value, kind)
+            factor, other = operands if self._is_fixed(operands[0]) else operands[::-1]
+            with suppress(UnsupportedExpression):
+                value, part = self._fixed(factor), self._partial(Measure(function, other))
+                if function == "count":
+                    return _unless_null(value, part)
+                return Sql("CAST({} * {} AS {})", part, value, kind)
+        if function in {"sum", "count"} and {*map(is_joined, node.columns)} == {False, True}:
+            return self._of_terms(function, terms_of(node), kind)
         raise UnsupportedExpression("it is not a measure of the rollup")
+
+    def _of_terms(self, function: str, terms: Sequence[Term], kind: Type) -> str:
+        """Return SQL for the count or sum of a sum of `terms` over the rows of one group."""
+
+        def part(function: str, own: Sequence[Expression]) -> str:
+            product = own_product(own, terms, lambda one: not self._is_never_null(one))
+            return self._partial(Measure(function, product))
+
+        any_factor = next(term.own[:1] for term in terms if term.own)
+        if function == "count":
+            fixed = {one.key: self._fixed(one) for term in terms for one in term.fixed}
+            return reduce(
+                lambda n, x: _unless_null(x, n), fixed.values(), part("count", any_factor)
+            )
+        sums = []
+        for is_negative, factors, own in terms:
+            rows = part("sum", own) if own else part("count", any_factor)
+            widened = rows if own else Sql("CAST({} AS DECIMAL(38,0))", rows)
+            product = joined(" * ", [widened, *map(self._fixed, factors)])
+            sums.append(Sql("-CAST({} AS {})" if is_negative else "CAST({} AS {})", product, kind))
+        return Sql("({})", joined(" + ", sums))
 
     def _stored(self, measure: Measure) -> str:
         """Return SQL that reads `measure`, or an empty string if the rollup does not store it."""
@@ -277,6 +302,8 @@ class AggregateRewrite:
         return all(column.table or self.contents.is_dimension(column) for column in node.columns)
 
     def _fixed(self, node: Expression) -> str:
+        if not self._is_fixed(node):
+            raise UnsupportedExpression("it uses a column that is not a dimension")
         self.dimensions.update(column.value for column in node.columns if not column.table)
         return concatenated("(", *map(self._piece, pieces_of(node)), ")")
 

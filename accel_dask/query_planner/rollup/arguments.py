@@ -26,7 +26,7 @@ _ARITHMETIC: Final[dict[type, str]] = {
 _PREDICATES: Final[dict[type, str]] = {
     exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
     exp.Between: "BETWEEN", exp.In: "IN", exp.Like: "LIKE", exp.ILike: "ILIKE", exp.Is: "IS NULL",
-    exp.Glob: "GLOB",
+    exp.Glob: "GLOB", exp.NullSafeEQ: "=", exp.NullSafeNEQ: "<>",
 }  # fmt: skip
 _CONNECTORS: Final[dict[type, str]] = {exp.And: "AND", exp.Or: "OR", exp.Not: "NOT"}
 _OPERATORS: Final = _ARITHMETIC | _PREDICATES | _CONNECTORS
@@ -131,6 +131,9 @@ def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) ->
             if isinstance(node, exp.Is) and isinstance(node.expression, exp.Boolean):
                 test = syntax.cast_to(found.operands[0], BOOLEAN), *each(node.expression)
                 found = Expression("coalesce", (Expression("=", test), _literal(exp.false())))
+            if isinstance(node, exp.NullSafeEQ | exp.NullSafeNEQ):
+                nulls = tuple(Expression("IS NULL", (one,)) for one in found.operands)
+                found = Expression("coalesce", (found, Expression(found.operator, nulls)))
             return Expression("NOT", (found,)) if node.args.get("negate") else found
 
 

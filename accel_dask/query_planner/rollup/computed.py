@@ -225,7 +225,8 @@ def _reduces(node: Expression) -> bool:
     if is_time or is_scaled or is_epoch(node):  # The number of values stays about the same.
         return False
     if node.operator == "coalesce":  # One dimension is smaller than one for each operand.
-        return len({one.key for one in node.columns}) > 1 and bool(node.operands[-1].columns)
+        is_several = node.type.kind is Kind.BOOLEAN or len({one.key for one in node.columns}) > 1
+        return is_several and bool(node.operands[-1].columns)
     if node.operator == "NOT":  # `x IS NOT NULL` has no inner expression that could be replaced.
         return node.operands[0].operator in {"BETWEEN", "IN", "IS NULL", "GLOB", "ILIKE", "LIKE"}
     return node.operator not in _CONNECTIVES and node.operator not in _KEEPS_VALUES

@@ -116,7 +116,7 @@ def _comparisons(names: Names) -> Iterator[exp.Expr]:
     """Yield the comparisons in WHERE and ON, except those that select single values."""
     for clause in names.parsed.find_all(exp.Where, exp.Join):
         for node in own_nodes(clause):
-            if isinstance(node, exp.EQ | exp.In):
+            if isinstance(node, exp.EQ | exp.NullSafeEQ | exp.In):
                 if node.args.get("negate") or isinstance(
                     node.find_ancestor(exp.Not, exp.Select), exp.Not
                 ):

@@ -129,6 +129,13 @@ def may_compute(route: DatasetRoute, columns: Sequence[str]) -> bool:
     return bool(route.rollups) and not route.derive(rollups_of).inputs.isdisjoint(columns)
 
 
+def has_function_of(route: DatasetRoute, column: str) -> bool:
+    """Return whether a rollup of `route` has a dimension that is computed from `column` alone."""
+    files = route.derive(rollups_of).files if route.rollups else ()
+    nodes = (node for one in files for _, node in one.table.computed)
+    return any({one.value for one in node.columns} == {column} for node in nodes)
+
+
 def _files(base: DatasetRoute, number: int) -> RollupFiles:
     table = _table(base.dataset_id, base.rollups[number], base.columns)
     key, width = rollup_key(table), _MAX_VALUE_BYTES * len(table.columns)

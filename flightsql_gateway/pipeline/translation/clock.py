@@ -17,7 +17,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.filters import Split, conjunct_literals
 from accel_dask.query_planner.prune.bounds import in_microseconds, unix_ticks, value_range
-from accel_dask.query_planner.rollup.stored import may_compute
+from accel_dask.query_planner.rollup.stored import has_function_of
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import SECOND
@@ -270,12 +270,12 @@ def _columns(route: DatasetRoute) -> _Columns:
 def ordinary_ticks(route: DatasetRoute, column: int) -> int:
     """Return the ticks per second of a time column if it has only `ORDINARY_TIMES`, and else 0.
 
-    Return 0 if a rollup has a dimension that is computed from the column, because such a rollup can
+    Return 0 if a rollup has a dimension that is computed from the column alone. Such a rollup can
     serve a condition on that expression, but not a range of the column.
     """
     own = route.columns[column]
     ticks = SECOND if Type.of(own.type).is_time else unix_ticks(route, column)
-    if not ticks or may_compute(route, [own.name]):
+    if not ticks or has_function_of(route, own.name):
         return 0
     if (bounds := value_range(route, column, range(len(route.shards)))) is None:
         return 0

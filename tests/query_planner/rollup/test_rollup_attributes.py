@@ -65,6 +65,7 @@ daily | sales stores | select region, sum(price) from sales join stores on store
 daily | sales stores | select ts::date, count(*) from sales left join stores on store = id where ts > '2024-01-02 01:00' and region is distinct from 'r1' group by 1
 daily | sales | select count(*) from sales where ts >= '2024-01-01 10:30'
 star | sales | select brand, region, sum(price * pack) from products, stores, sales where sales.sku = products.sku and store = id and channel = 1 and (region = 'r0' or region = 'r1') group by 1, 2
+star | sales | select region, sum(price - pack), avg(2 * (pack - price)), count(price + pack) from sales left join products using (sku) join stores on store = id group by 1
 star | sales | select brand, max(price) from sales join products using (sku) left join stores on store = id where pack = 1 or region = 'r0' group by 1
 star | sales | select brand, count(*) from products join sales using (sku) group by 1
 star | sales | select brand, count(*) from sales cross join products where products.sku = sales.sku and pack > channel group by 1

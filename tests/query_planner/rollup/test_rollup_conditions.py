@@ -16,7 +16,7 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.rollup.advice import RollupStatus
 from accel_dask.query_planner.rollup.conditions import storable_parameters
-from accel_dask.query_planner.rollup.suggestions import bound_requirements
+from accel_dask.query_planner.rollup.suggestions import bound_requirements, requirements_of
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.cache import StatementCache
 
@@ -77,6 +77,26 @@ def test_a_compilation_never_applies_a_stored_condition_to_other_values(
             assert world.run(plan) == world.expected(sql)
 
 
+def test_null_safe_comparisons_keep_their_nulls() -> None:
+    tests = ["price IS DISTINCT FROM 5", "email IS NOT DISTINCT FROM nullif(email, 'u3@test.com')"]
+    sql = f"SELECT {tests[0]} AS a, {tests[1]} AS b, count(*) FROM sales GROUP BY ALL ORDER BY ALL"
+    with planning_gateway(1, {}, tables=SHOP) as gateway:
+        (found,) = requirements_of(sql, gateway.world.context)
+    assert [bool(one.expression) for one in found.requirement.dimensions] == [True, True]
+    rollup = f"r: {', '.join(map(str, found.requirement.dimensions))}; count(*)"
+    with planning_gateway(1, {"sales": [rollup]}, tables=SHOP) as gateway:
+        plan = gateway.plan(sql)
+        assert plan.datasets[0].rollup
+        assert gateway.world.run(plan) == gateway.world.expected(sql)
+
+
+def test_a_condition_on_two_times_does_not_prevent_pruning_by_one() -> None:
+    rollup = "r: done - ts > INTERVAL '30 minutes'; count(*)"
+    sql = "SELECT sum(price) FROM sales WHERE strftime(ts, '%Y-%m') = '2024-02'"
+    with planning_gateway(1, {"sales": [rollup]}, tables=SHOP) as gateway:
+        assert "ts >= CAST('2024-02-01" in gateway.plan(sql).sql
+
+
 def test_other_values_share_one_compilation(stored: PlanningGateway) -> None:
     cache, context = StatementCache(), stored.world.context
     plans = [plan_query(TILE.format(f"price > {n}"), context, cache) for n in (0, 1, 2, 3, 0, 4)]
@@ -116,7 +136,7 @@ def test_each_dialect_reads_the_conditions_that_it_requires(
         "lower(email) NOT LIKE '%@x.org'",
     ]
     if dialect != "mysql":
-        conditions.append("done - ts > INTERVAL '30 minutes'")
+        conditions += ["done - ts > INTERVAL '30 minutes'", "email IS DISTINCT FROM 'u3@test.com'"]
     rollups, plans = [], {sql: plain.plan(sql, dialect) for sql in map(TILE.format, conditions)}
     for number, plan in enumerate(plans.values()):
         assert plan.statement is not None

@@ -24,6 +24,8 @@ COMMON = [
     "sum(extract(epoch FROM shipped) - extract(epoch FROM placed))",
     "avg(date_part('day', shipped - placed) * 24 + date_part('hour', shipped - placed))",
     "avg(shipped_on - placed_on)",
+    "max(shipped - placed)",
+    "min(shipped_at - placed_at)",
     "avg(shipped::date - placed::date)",
     "count(*) FILTER (WHERE shipped > placed + INTERVAL '2 days')",
     "count(*) FILTER (WHERE shipped_on > placed_on + INTERVAL '1' DAY)",

@@ -115,6 +115,7 @@ select store, count(distinct status), approx_count_distinct(status), stddev(weig
 select region, sum(price * rate), avg(rate * qty), sum(rate), stddev(weight), var_pop(rate) from sales left join stores using (store) group by 1 order by 1
 select sum(case when region like 'r1%' then price * (1 - discount) else 0 end) / sum(price * (1 - discount)) as share from sales s, stores t where s.store = t.store
 select sum(discount), min(discount), count(*) from sales
+select region, sum(price - rate), avg(rate - qty), count(price + rate) from stores left join sales on sales.store = stores.store + 3 group by 1 order by 1
 select STATUS from sales group by Status order by SUM(price * (1 - discount)) desc, stddev(weight) limit 3
 select sum(price * (1 - discount)) as "Price" from sales group by store, web having count_if(weight > 2) > 3 order by 1 desc
 select store as qty, sum(qty + 1) as price from sales group by 1 order by sum(price), price, qty
@@ -139,6 +140,9 @@ select sum(case when not qty > 3 then 1 else 0 end) as n from sales
 select sum(case when discount + qty is null then 1 else 0 end) as n from sales
 select max(qty = 8 is null) as n from sales
 select sum(price * (1 - discount)::int) from sales
+select sum(price - rate * qty) from sales join stores using (store)
+select sum(weight - rate) from sales join stores using (store)
+select sum((price - rate)::int) from sales join stores using (store)
 select sum(weight * rate) from sales join stores using (store)
 select sum(discount) from sales where web
 select approx_count_distinct(qty) from sales
@@ -271,6 +275,41 @@ def test_rollup_derived_from_a_query_serves_it(
     assert names <= {"store", "status", "web"}
     rollup = f"r: {', '.join(sorted(names))}; {', '.join(requirement.measures)}"
     world = world_with(plain, [rollup], hosts=1)
+    with world.sharded:
+        assert check(world, sql), world.plan(sql).rollups
+
+
+def random_polynomial(rng: random.Random, depth: int) -> str:
+    if not depth or rng.random() < 0.2:
+        own = ["price", "qty", "discount", "coalesce(qty, 2)", "sales.store"]
+        return rng.choice(
+            [*own, "rate", "rate", "length(region)", "coalesce(rate, 1)", "3", "0.25"]
+        )
+    left, right = (random_polynomial(rng, depth - 1) for _ in range(2))
+    forms = ["{} + {}", "{} - {}", "{} * {}", "-({} * {})", "({} + {})::decimal(38, 12)"]
+    return f"({rng.choice(forms).format(left, right)})"
+
+
+@pytest.mark.parametrize("seed", range(3 * WORLDS))
+def test_arithmetic_on_joined_columns_reads_the_rollup_that_it_requires(
+    plain: duckdb.DuckDBPyConnection, worlds: list[SpreadWorld], seed: int
+) -> None:
+    rng = random.Random(seed)
+    values = ["price - rate * qty", random_polynomial(rng, 2), random_polynomial(rng, 2)]
+    calls = [f"sum({x}) s{n}, avg({x}) a{n}, count({x}) c{n}" for n, x in enumerate(values)]
+    join = rng.choice(["join", "left join"])
+    sql = (
+        f"select region, web, {', '.join(calls)} from sales {join} stores "
+        "on sales.store = stores.store group by all order by all"
+    )
+    (measures,) = (
+        one.requirement.measures
+        for one in requirements_of(sql, worlds[0].context)
+        if one.dataset.name == "sales"
+    )
+    # A further dimension must not change which measures are needed.
+    dimensions = rng.choice(["store, web", "store, web, qty"])
+    world = world_with(plain, [f"r: {dimensions}; {', '.join(measures)}"], rng.choice([1, 3]))
     with world.sharded:
         assert check(world, sql), world.plan(sql).rollups
 

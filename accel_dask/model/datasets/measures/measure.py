@@ -264,7 +264,9 @@ def _refusal(measure: Measure) -> str:
         return "only the values of a plain column can be counted approximately"
     if function in {"min", "max", SKETCH}:
         is_hashed = kind.name not in FLOATS and not kind.labels
-        is_stored = is_scalar(kind) and (is_hashed or function != SKETCH)
+        # Equal intervals can be written in different ways, but not if they are such differences.
+        is_duration = argument.operator == "-" and all(x.type.is_time for x in argument.operands)
+        is_stored = (is_scalar(kind) or is_duration) and (is_hashed or function != SKETCH)
         return "" if is_stored else f"{function} is not supported for that type"
     if function != "sum" or kind == BOOLEAN:
         return ""
