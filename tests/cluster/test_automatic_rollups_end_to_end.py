@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 ROWS = """
 SELECT TIMESTAMP '2024-01-01' + to_seconds(i * 30) AS ts, (hash(i) % 20)::INT AS store,
-    'c' || hash(-i) % 4 AS channel, (i % 997)::DECIMAL(9, 2) AS price, (i % 7)::INT AS quantity
+    'c' || hash(-i) % 4 AS channel, (i % 9973)::DECIMAL(9, 2) AS price, (i % 7)::INT AS quantity
 FROM range(600000) t(i)
 """
 UNUSUAL_TIMES = """

@@ -217,17 +217,17 @@ class AggregateRewrite:
             product = own_product(own, terms, lambda one: not self._is_never_null(one))
             return self._partial(Measure(function, product))
 
-        any_factor = next(term.own[:1] for term in terms if term.own)
+        def rows() -> str:
+            return part("count", next(term.own[:1] for term in terms if term.own))
+
         if function == "count":
             fixed = {one.key: self._fixed(one) for term in terms for one in term.fixed}
-            return reduce(
-                lambda n, x: _unless_null(x, n), fixed.values(), part("count", any_factor)
-            )
+            return reduce(lambda n, x: _unless_null(x, n), fixed.values(), rows())
         sums = []
         for is_negative, factors, own in terms:
-            rows = part("sum", own) if own else part("count", any_factor)
-            widened = rows if own else Sql("CAST({} AS DECIMAL(38,0))", rows)
-            product = joined(" * ", [widened, *map(self._fixed, factors)])
+            # If no row counts, the sum of another term is NULL, and so is the whole sum.
+            total = part("sum", own) if own else Sql("CAST({} AS DECIMAL(38,0))", rows())
+            product = joined(" * ", [total, *map(self._fixed, factors)])
             sums.append(Sql("-CAST({} AS {})" if is_negative else "CAST({} AS {})", product, kind))
         return Sql("({})", joined(" + ", sums))
 

@@ -29,7 +29,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
-from accel_dask.query_planner.rollup.conditions import Condition, Constants, comparisons_in
+from accel_dask.query_planner.rollup.conditions import Condition, Constants, comparisons_of
 from accel_dask.query_planner.rollup.stored import has_period, is_epoch, rollups_of
 from accel_dask.sql.bind.identity import notation, same_expression
 from accel_dask.sql.bind.scans import Scan
@@ -154,16 +154,20 @@ class ComputedDimensions:
         node: exp.Expr | None = column
         while node is not None and not isinstance(node, exp.Query):
             if node.arg_key != "ifs" and type(node) is not exp.Paren and (span := span_of(node)):
-                if (found := self._expression(node)) is None:
+                if _is_fragment(node):
                     return
-                if found.operator != "COLUMN" and not self._may_read_alias(node):
+                if (found := self._expression(node)) is None:
+                    # A parameter is converted together with its comparison.
+                    if id(node.find_ancestor(exp.Predicate)) not in comparisons_of(node):
+                        return
+                elif found.operator != "COLUMN" and not self._may_read_alias(node):
                     yield node, span, found
             node = node.parent
 
     def _expression(self, node: exp.Expr) -> Expression | None:
         if id(node) not in self._converted:
             try:
-                found = row_expression(node, self._leaf, comparisons_in(node))
+                found = row_expression(node, self._leaf, comparisons_of(node))
             except UnsupportedExpression:
                 found = None
             self._converted[id(node)] = found
@@ -202,6 +206,11 @@ class ComputedDimensions:
             return False
         items = map(bare, scope.select.expressions) if type(node.parent) is exp.Ordered else ()
         return not any(same_expression(node, item, scope) for item in items)
+
+
+def _is_fragment(node: exp.Expr) -> bool:
+    """Return whether the syntax after a comparison might belong to it, as ESCAPE does to LIKE."""
+    return isinstance(node, exp.Predicate) and isinstance(node.parent, exp.Escape | exp.Predicate)
 
 
 def _clause_of(node: exp.Expr) -> str:

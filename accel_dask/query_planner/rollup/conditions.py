@@ -32,8 +32,8 @@ from accel_dask.sql.types import Type
 Constants = Mapping[int, str]
 """The SQL of some parameters of a statement, by their numbers."""
 
-_FEW_VALUES: Final = 100
-"""A column with so few values is a better dimension than a condition on it."""
+_FEW_VALUES: Final = 1000
+"""With so few values in a shard, such as ages or date keys, a column can be a dimension itself."""
 
 
 class Condition(NamedTuple):
@@ -81,10 +81,10 @@ class Condition(NamedTuple):
         return self.given(examples) if key else None
 
 
-def comparisons_in(node: exp.Expr) -> set[int]:
-    """Return the IDs of the comparisons that have the parameters in `node`."""
+def comparisons_of(node: exp.Expr) -> set[int]:
+    """Return the ID of the nearest comparison around each parameter that is inside `node`."""
     parameters = (one for one in node.find_all(exp.Literal) if parameter_of(one) is not None)
-    return {id(one.find_ancestor(exp.Predicate)) for one in parameters}
+    return {*map(id, filter(None, (one.find_ancestor(exp.Predicate) for one in parameters)))}
 
 
 def storable_parameters(names: Names, routes: Sequence[DatasetRoute]) -> dict[int, str]:
@@ -94,7 +94,7 @@ def storable_parameters(names: Names, routes: Sequence[DatasetRoute]) -> dict[in
     values. Return the name of that column by the number of each parameter.
     """
     current = dict(zip(map(id, names.scans.values()), routes, strict=True))
-    found = {}
+    found, literals = {}, range(len(names.parsed.assumptions.examples))
     for comparison in _comparisons(names):
         sources = filter(None, map(names.table_column, comparison.find_all(exp.Column)))
         columns = {one.name: (one, current[id(scan)]) for scan, one in sources}
@@ -102,7 +102,7 @@ def storable_parameters(names: Names, routes: Sequence[DatasetRoute]) -> dict[in
             is_time = Type.of(column.type).is_time or name in route.derive(unix_columns)
             if (len(columns) > 1 or not is_time) and name in route.derive(_varied_columns):
                 numbers = map(parameter_of, comparison.find_all(exp.Literal))
-                found |= {number: name for number in numbers if number is not None}
+                found |= {number: name for number in numbers if number in literals}
     return found
 
 

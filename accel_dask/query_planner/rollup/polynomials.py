@@ -17,6 +17,8 @@ from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExp
 from accel_dask.sql.types import MAX_DIGITS, Type
 
 _MAX_TERMS: Final = 8
+_MAX_DIGITS: Final = 32
+"""Terms with more digits could overflow in `(a - b) * c`, even though the difference is small."""
 
 
 class Term(NamedTuple):
@@ -58,6 +60,8 @@ def terms_of(node: Expression) -> list[Term]:
                 for a in left
                 for b in right
             ]
+            if terms[1:] and any(sum(map(_digits, a.fixed + a.own)) > _MAX_DIGITS for a in terms):
+                raise UnsupportedExpression("multiplying it out might overflow")
         case _:
             raise UnsupportedExpression("it is not a measure of the rollup")
     if len(terms) > _MAX_TERMS:
@@ -79,6 +83,11 @@ def own_product(
     if tests:
         product = filtered(product, reduce(lambda a, b: Expression("AND", (a, b)), tests))
     return typed(product, lambda column: column)
+
+
+def _digits(factor: Expression) -> int:
+    is_widened = factor.operator == "CAST" and factor.key == factor.operands[0].key
+    return _digits(factor.operands[0]) if is_widened else factor.type.precision
 
 
 def _negated(terms: Sequence[Term]) -> list[Term]:

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.property
 SALES: Final = """
 SELECT TIMESTAMP '2024-01-01' + to_minutes(i * 7) AS ts, ts + to_minutes(i % 97) AS done,
     (i % 7)::INTEGER AS product, nullif(i % 4000 / 4 - 20, 3)::DECIMAL(10, 2) AS price,
-    (i % 911)::INTEGER AS customer, 'u' || i || ['@test.com', '@x.org', NULL][i % 3 + 1] AS email
+    (i % 1511)::INTEGER AS customer, 'u' || i || ['@test.com', '@x.org', NULL][i % 3 + 1] AS email
 FROM range(12000) t(i)
 """
 SHOP: Final = {"sales": (SALES, "month(ts)"), "products": TABLES["products"]}
@@ -75,6 +75,28 @@ def test_a_compilation_never_applies_a_stored_condition_to_other_values(
             plan = plan_query(sql, world.context, cache)
             assert any(one.rollup for one in plan.datasets) == (value in served), (sql, values)
             assert world.run(plan) == world.expected(sql)
+
+
+def test_a_pattern_with_an_escape_is_another_condition(stored: PlanningGateway) -> None:
+    sql = TILE.format("email NOT LIKE '%@test.com' ESCAPE 't'")
+    assert stored.world.run(stored.plan(sql)) == stored.world.expected(sql)
+
+
+def test_repeated_operands_do_not_grow_without_limit(stored: PlanningGateway) -> None:
+    condition = "customer IS DISTINCT FROM 3"
+    for _ in range(17):
+        condition = f"({condition}) IS DISTINCT FROM (customer = 1)"
+    sql = TILE.format(condition)
+    assert stored.world.run(stored.plan(sql)) == stored.world.expected(sql)
+
+
+def test_a_value_from_statistics_is_not_a_constant(plain: PlanningGateway) -> None:
+    plan = plain.plan(
+        "SELECT count(*) FROM sales WHERE customer < (SELECT max(customer) FROM sales)"
+    )
+    assert plan.statement is not None
+    assert len(plan.statement.scans) == 1
+    assert not storable_parameters(plan.statement, plan.routes)
 
 
 def test_null_safe_comparisons_keep_their_nulls() -> None:
@@ -131,7 +153,7 @@ def test_each_dialect_reads_the_conditions_that_it_requires(
 ) -> None:
     conditions = [
         "0 < price OR price * customer >= -5.5",
-        "price NOT BETWEEN 1 AND 500",
+        "price NOT BETWEEN 1 AND 500 AND customer + 1 > 5",
         "customer NOT IN (1, 2, 3) AND coalesce(email, '') <> ''",
         "lower(email) NOT LIKE '%@x.org'",
     ]
@@ -157,7 +179,7 @@ def test_explain_suggests_the_condition() -> None:
     sql = "SELECT count(*) FROM events WHERE x > 17"
     context = events_context(1, 3, (), 1)
     route = context.routing.datasets[EVENTS]
-    route = replace(route, distinct_values=(999,) * len(route.columns))
+    route = replace(route, distinct_values=(9999,) * len(route.columns))
     context = replace(context, routing=RoutingTable(1, {EVENTS: route}, {}, {}, b""))
     declaration = shlex.split(rollup_advice(sql, context, RollupStatus()).split("`")[1])[-1]
     assert declaration == "rollup_1: x > 17; count(*)"

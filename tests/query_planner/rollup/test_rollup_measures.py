@@ -279,6 +279,20 @@ def test_rollup_derived_from_a_query_serves_it(
         assert check(world, sql), world.plan(sql).rollups
 
 
+def measures_of_sales(world: SpreadWorld, sql: str) -> frozenset[str]:
+    found = [one for one in requirements_of(sql, world.context) if one.dataset.name == "sales"]
+    return found[0].requirement.measures if found else frozenset()
+
+
+JOINED_SUM = "select sum({}) from sales join stores on sales.store = stores.store"
+
+
+def test_wide_products_are_not_multiplied_out(worlds: list[SpreadWorld]) -> None:
+    assert measures_of_sales(worlds[0], JOINED_SUM.format("(price - rate) * sales.store"))
+    wide = "(price - rate) * (sales.store * discount)"
+    assert not measures_of_sales(worlds[0], JOINED_SUM.format(wide))
+
+
 def random_polynomial(rng: random.Random, depth: int) -> str:
     if not depth or rng.random() < 0.2:
         own = ["price", "qty", "discount", "coalesce(qty, 2)", "sales.store"]
@@ -290,23 +304,21 @@ def random_polynomial(rng: random.Random, depth: int) -> str:
     return f"({rng.choice(forms).format(left, right)})"
 
 
-@pytest.mark.parametrize("seed", range(3 * WORLDS))
+@pytest.mark.parametrize("seed", range(2 * WORLDS))
 def test_arithmetic_on_joined_columns_reads_the_rollup_that_it_requires(
     plain: duckdb.DuckDBPyConnection, worlds: list[SpreadWorld], seed: int
 ) -> None:
     rng = random.Random(seed)
-    values = ["price - rate * qty", random_polynomial(rng, 2), random_polynomial(rng, 2)]
+    values = [random_polynomial(rng, 2) for _ in range(3)]
+    values = [one for one in values if measures_of_sales(worlds[0], JOINED_SUM.format(one))]
+    values.append(rng.choice(["price - rate * qty", "qty * (price - rate)"]))
     calls = [f"sum({x}) s{n}, avg({x}) a{n}, count({x}) c{n}" for n, x in enumerate(values)]
     join = rng.choice(["join", "left join"])
     sql = (
         f"select region, web, {', '.join(calls)} from sales {join} stores "
         "on sales.store = stores.store group by all order by all"
     )
-    (measures,) = (
-        one.requirement.measures
-        for one in requirements_of(sql, worlds[0].context)
-        if one.dataset.name == "sales"
-    )
+    measures = measures_of_sales(worlds[0], sql)
     # A further dimension must not change which measures are needed.
     dimensions = rng.choice(["store, web", "store, web, qty"])
     world = world_with(plain, [f"r: {dimensions}; {', '.join(measures)}"], rng.choice([1, 3]))

@@ -20,6 +20,8 @@ from accel_dask.sql.types import UNKNOWN, Type
 
 MAX_CHARACTERS: Final = 2000
 _MAX_DEPTH: Final = 40
+_MAX_WIDTH: Final = 2000
+"""The most nodes at one depth. An operand can be repeated, so each level can double them."""
 
 _TOKEN: Final = re.compile(
     r"""\s*+((?:\d+(?:\.\d+)?(?:[eE][-+]?\d+)?(?![\w.]))|'(?:[^'\0]|'')*+'|"(?:[^"\0]|"")++"
@@ -131,11 +133,13 @@ def field_of(struct: Expression, path: Sequence[str]) -> Expression:
 
 
 def within_limits(node: Expression) -> Expression:
-    """Return `node`, or raise `UnsupportedExpression` if it is nested too deeply."""
+    """Return `node`, or raise `UnsupportedExpression` if it is too deep or too large."""
     level = [node]
     for _ in range(_MAX_DEPTH):
         if not (level := [operand for one in level for operand in one.operands]):
             return node
+        if len(level) > _MAX_WIDTH:
+            raise UnsupportedExpression("it is too large")
     raise UnsupportedExpression("it is nested too deeply")
 
 
