@@ -20,6 +20,12 @@ jobs:
     with:
       command: make soak
 
+  full-samples:
+    uses: ./.github/workflows/run.yml
+    with:
+      command: ACCEL_FULL=1 make test test-slow
+      minutes: 150
+
   # Shows whether the next `make upgrade` would break something.
   latest-dependencies:
     uses: ./.github/workflows/run.yml

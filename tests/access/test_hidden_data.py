@@ -34,7 +34,7 @@ from access_site import (
     schema_text,
     token_of,
 )
-from batches import divided
+from batches import divided, sample_size
 from http_world import client_of
 from msgspec import structs
 from postgres_server import PostgresServer
@@ -800,7 +800,7 @@ def test_comparison_fails_without_a_guard(pair: Pair, path: str, sabotage: Sabot
 # Larger samples
 
 
-@pytest.mark.parametrize("seed", divided([10, 20], quick=0, slow=1))
+@pytest.mark.parametrize("seed", divided([10, 20], quick=0, slow=0))
 def test_hidden_data_makes_no_difference_in_other_pairs(
     seed: int, tmp_path: Path, server: PostgresServer
 ) -> None:
@@ -852,7 +852,7 @@ def serve_random_tables(
 
 @pytest.mark.slow
 def test_random_queries_see_only_visible_data(tmp_path: Path) -> None:
-    seed, count = 3, 120
+    seed, count = 3, sample_size(120)
     with ExitStack() as stack:
         database = stack.enter_context(duckdb.connect(config={"threads": 1}))
         world = make_world(database, "w", seed)

@@ -23,6 +23,7 @@ import psycopg
 import pyarrow as pa
 import pytest
 from access_site import FAILURES, AccessSite, schema_text, token_of
+from batches import sample_size
 from http_world import client_of
 from twin_requests import PROTOCOLS, Request, request_of
 from twin_sites import Twins, twin_sites
@@ -226,7 +227,9 @@ def test_twins_agree_on_a_sample(twins: Twins) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_twins_agree_on_a_larger_sample(twins: Twins) -> None:
-    assert_twins_agree(compare(twins, generated(range(SAMPLE.stop, SAMPLE.stop + 1000))))
+    assert_twins_agree(
+        compare(twins, generated(range(SAMPLE.stop, SAMPLE.stop + sample_size(1000))))
+    )
 
 
 @pytest.mark.soak

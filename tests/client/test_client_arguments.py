@@ -148,7 +148,7 @@ def test_every_public_class_has_a_subject(sides: Sides) -> None:
 
 
 @pytest.mark.parametrize("kind", SUBJECTS)
-@pytest.mark.slow
+@pytest.mark.soak
 def test_every_argument_gives_the_result_of_pandas_or_is_refused(sides: Sides, kind: str) -> None:
     mismatches: dict[str, str] = {}
     declared, observed = set(), set()

@@ -26,7 +26,7 @@ def rows(seed: int, zone: str | None = None) -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("freq", FREQUENCIES)
-@pytest.mark.slow
+@pytest.mark.soak
 def test_multi_period_bins_match_pandas(freq: str) -> None:
     session, transport = local_session()
     for seed in range(6):

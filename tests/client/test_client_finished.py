@@ -183,7 +183,7 @@ def attempt(step: str, answer: Any) -> Any:
 
 @pytest.mark.property
 @pytest.mark.parametrize("what", ANSWERS)
-@pytest.mark.slow
+@pytest.mark.soak
 def test_step_after_finishing_matches_pandas_or_suggests_compute(
     what: str, world: tuple[Session, LocalTransport], theirs: pd.DataFrame
 ) -> None:

@@ -101,7 +101,7 @@ def check(seed: int) -> str | None:
     return None
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_random_scripts_over_hostile_tables_give_what_pandas_gives() -> None:
     refusals = [check(seed) for seed in range(FIRST, FIRST + SCRIPTS)]
     refused = Counter(one[:60] for one in refusals if one is not None)

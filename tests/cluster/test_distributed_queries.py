@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import duckdb
 import pytest
+from batches import sample_size
 from gateway_actions import GatewayActions
 from hypothesis import HealthCheck, given, seed, settings
 from hypothesis import strategies as st
@@ -45,7 +46,7 @@ from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.tenant import MIB, Quota
 
-QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_QUERIES", "300"))
+QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_QUERIES", sample_size(300)))
 SEED: Final = int(os.environ.get("ACCEL_RANDOM_SEED", "1"))
 HOSTS: Final = int(os.environ.get("ACCEL_RANDOM_HOSTS", "3"))
 WORLDS: Final = 4

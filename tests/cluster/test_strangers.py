@@ -149,7 +149,9 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         shutil.rmtree(cluster._shard_root)  # A persistent cluster does not delete its shards.
 
 
-@pytest.fixture(scope="module", params=["LocalAccelCluster", "up", "demo"])
+@pytest.fixture(
+    scope="module", params=["LocalAccelCluster", "up", pytest.param("demo", marks=pytest.mark.soak)]
+)
 def started(request: pytest.FixtureRequest) -> Iterator[Started]:
     """Yield a cluster with a tenant's data, started in each of the supported ways."""
     if request.param == "LocalAccelCluster":

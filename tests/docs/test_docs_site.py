@@ -43,7 +43,7 @@ def build(source: Path, site: Path) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.soak  # For each change, `make docs` builds the site and checks its links.
 @pytest.mark.timeout(300)
 def test_site_builds_without_broken_links_or_external_resources(tmp_path: Path) -> None:
     done = build(ROOT / "docs", tmp_path)

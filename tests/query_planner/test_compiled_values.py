@@ -16,6 +16,7 @@ from typing import Any
 
 import duckdb
 import pytest
+from batches import sample_size
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from literal_mutations import commented, mutated
@@ -176,7 +177,7 @@ def planned(sql: str, context: PlanContext, cache: StatementCache | None = None)
 
 
 @settings(
-    max_examples=150,
+    max_examples=sample_size(150),
     deadline=None,
     database=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
@@ -214,7 +215,7 @@ PARTED = (
 
 
 @settings(
-    max_examples=40,
+    max_examples=sample_size(40),
     deadline=None,
     database=None,
     suppress_health_check=[HealthCheck.too_slow],

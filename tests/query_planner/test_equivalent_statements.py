@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 import pytest
+from batches import sample_size
 from equivalent_statements import (
     DIALECTS,
     SUBJECTS,
@@ -28,7 +29,7 @@ from accel_dask.sql.functions.table import FUNCTIONS
 
 pytestmark = pytest.mark.property
 
-COUNT = int(os.environ.get("ACCEL_SPELLING_STATEMENTS", "50"))
+COUNT = int(os.environ.get("ACCEL_SPELLING_STATEMENTS", sample_size(50)))
 
 
 class Decisions(NamedTuple):

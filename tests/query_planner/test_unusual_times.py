@@ -11,6 +11,7 @@ from typing import Final
 
 import duckdb
 import pytest
+from batches import sample_size
 from planning_gateway import PlanningGateway, planning_gateway
 
 from accel_dask.query_planner.plan import QueryPlan
@@ -19,7 +20,7 @@ from accel_dask.sql.constants import datetime_of
 
 pytestmark = pytest.mark.property
 
-ROUNDS: Final = int(os.environ.get("ACCEL_UNUSUAL_TIME_ROUNDS", "40"))
+ROUNDS: Final = int(os.environ.get("ACCEL_UNUSUAL_TIME_ROUNDS", sample_size(40)))
 NANOSECONDS: Final = "TIMESTAMP_NS"
 COLUMNS: Final = {
     "unknown and never": ("TIMESTAMPTZ", ["1970-01-01", "9999-12-31 23:59:59"]),

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from typing import Any
 
 import pytest
+
+
+def sample_size(full: int) -> int:
+    """Return how many random cases a test runs: a third of `full`, or all with `ACCEL_FULL=1`."""
+    return full if os.environ.get("ACCEL_FULL") == "1" else full // 3
 
 
 def divided(cases: Iterable[object], *, quick: int, slow: int | None = None) -> list[Any]:

@@ -169,7 +169,7 @@ def test_split_bucket_gives_the_same_result_or_a_temporary_error(world: SpreadWo
             replace(world, context=small).plan("FROM visits a, orders b WHERE a.v < b.v")
 
 
-@pytest.mark.parametrize("batch", divided(range(BATCHES), quick=2, slow=2))
+@pytest.mark.parametrize("batch", divided(range(BATCHES), quick=1, slow=1))
 def test_random_statements_on_keyed_tables(plain: duckdb.DuckDBPyConnection, batch: int) -> None:
     seed, joined, count = SEED * BATCHES + batch, 0, QUERIES // BATCHES
     world, writer = keyed_world(plain, seed, 4 - batch % 4), KeyedQueryWriter(seed)
@@ -185,7 +185,7 @@ def test_random_statements_on_keyed_tables(plain: duckdb.DuckDBPyConnection, bat
     assert batch % 4 > 1 or joined > count // 10
 
 
-@pytest.mark.parametrize("batch", divided(range(BATCHES), quick=1, slow=2))
+@pytest.mark.parametrize("batch", divided(range(BATCHES), quick=1, slow=0))
 def test_random_statements_on_a_replicated_table(
     plain: duckdb.DuckDBPyConnection, batch: int
 ) -> None:

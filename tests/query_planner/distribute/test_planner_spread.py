@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 import duckdb
 import pytest
+from batches import sample_size
 from hypothesis import HealthCheck, event, given, settings
 from hypothesis import strategies as st
 from planner_spread_world import (
@@ -28,7 +29,7 @@ from accel_dask.sql.cache import StatementCache
 pytestmark = pytest.mark.property
 
 WORLDS = 12
-EXAMPLES = int(os.environ.get("ACCEL_TEST_EXAMPLES", "500"))
+EXAMPLES = int(os.environ.get("ACCEL_TEST_EXAMPLES", sample_size(500)))
 _FLOAT = re.compile(r"-?\d+\.\d{3,}(?:e[-+]?\d+)?|-0\.0\b")
 
 
@@ -318,7 +319,7 @@ select count(*), max(top) from flights, ((select max(x) as top, min(x) from hops
 
 
 @pytest.fixture(
-    params=[slice(3), pytest.param(slice(3, None), marks=pytest.mark.slow)], ids=["first", "rest"]
+    params=[slice(3), pytest.param(slice(3, None), marks=pytest.mark.soak)], ids=["first", "rest"]
 )
 def some_worlds(worlds: list[SpreadWorld], request: pytest.FixtureRequest) -> list[SpreadWorld]:
     return worlds[request.param]

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
+from batches import sample_size
 from equivalent_statements import DIALECTS, SUBJECTS, Subject, random_statement, random_variations
 from event_routes import EVENTS, HOURS, events_context, rollup_advice
 from planning_gateway import PlanningGateway, planning_gateway, request_of
@@ -175,12 +176,12 @@ def test_declaring_the_suggested_rollup_makes_any_statement_read_it(
     bare: PlanningGateway, subject: Subject
 ) -> None:
     rng, cases = random.Random(subject.table), []
-    for dialect in 8 * [*DIALECTS]:
+    for dialect in (rounds := sample_size(9)) * [*DIALECTS]:
         sql = random_statement(rng, subject).text(dialect, random_variations(rng))
         if command := explained(bare, sql, dialect).partition("`")[2]:
             declaration = shlex.split(command.removesuffix("`."))[-1]
             cases.append((sql, dialect, declaration))
-    assert len(cases) > 12
+    assert len(cases) > 1.5 * rounds
     for sql, dialect, declaration in cases:
         with planning_gateway(1, {subject.table: [declaration]}) as gateway:
             plan = gateway.plan(sql, dialect)

@@ -11,13 +11,14 @@ from collections.abc import Iterator
 
 import duckdb
 import pytest
+from batches import sample_size
 from planning_gateway import PlanningGateway, planning_gateway
 
 from accel_dask.query_planner.rollup.suggestions import requirements_of
 
 pytestmark = pytest.mark.property
 
-COUNT = int(os.environ.get("ACCEL_SUBQUERY_STATEMENTS", "150"))
+COUNT = int(os.environ.get("ACCEL_SUBQUERY_STATEMENTS", sample_size(150)))
 ROLLUPS = {
     "sales": ["daily: sold, region, product; count(*), sum(price), sum(quantity)"],
     "requests": ["hourly: date_trunc('hour', started), service; count(*), sum(bytes)"],

@@ -7,6 +7,7 @@ from collections import Counter
 
 import duckdb
 import pytest
+from batches import sample_size
 from olap_world import KINDS, EngineWorld, Worlds, compile_sql
 from portable_random import OPTIONAL_QUERIES, EdgeQueries
 from portable_random import QUERIES as COMMON_QUERIES
@@ -24,8 +25,8 @@ from accel_dask.sql.fallback.compile import PortableQuery
 
 pytestmark = pytest.mark.property
 
-QUERIES = int(os.environ.get("ACCEL_OLAP_QUERIES", "600"))
-EDGE_QUERIES = int(os.environ.get("ACCEL_OLAP_EDGE_QUERIES", "200"))
+QUERIES = int(os.environ.get("ACCEL_OLAP_QUERIES", sample_size(600)))
+EDGE_QUERIES = int(os.environ.get("ACCEL_OLAP_EDGE_QUERIES", sample_size(200)))
 SEED = os.environ.get("ACCEL_OLAP_SEED", "7")
 TIMEOUT_SECONDS = 3600 if "trino" in KINDS else 280
 LEAST_LET_THROUGH = 0.1

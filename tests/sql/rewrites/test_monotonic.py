@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import duckdb
 import pytest
+from batches import sample_size
 from cut_site import Site, cut_site
 from planning_gateway import PlanningGateway, planning_gateway
 
@@ -140,7 +141,7 @@ def literal_near(site: Site, x: str, rng: random.Random) -> str:
 @pytest.mark.parametrize("seed", range(3))
 def test_random_conditions_select_the_same_rows(site: Site, seed: int) -> None:
     rng, replaced = random.Random(seed), 0
-    for _ in range(400):
+    for _ in range(count := sample_size(400)):
         x = random_function(rng)
         try:
             a, b = literal_near(site, x, rng), literal_near(site, x, rng)
@@ -152,7 +153,7 @@ def test_random_conditions_select_the_same_rows(site: Site, seed: int) -> None:
         if (new := rewritten(site, sql)) != sql:
             replaced += 1
             assert site.oracle.sql(new).fetchall() == expected, (sql, new)
-    assert replaced > 40
+    assert replaced > count // 10
 
 
 def test_sums_of_date_parts_select_the_same_rows(site: Site) -> None:

@@ -7,6 +7,7 @@ import random
 from collections.abc import Iterator
 
 import pytest
+from batches import sample_size
 from cut_site import Site, cut_site
 from duckdb_zones import duckdb_zones
 
@@ -79,7 +80,7 @@ def test_random_conditions_select_the_same_rows(site: Site, zone: str) -> None:
         at = dt.datetime.fromisoformat(rng.choice(CHANGES[zone])) + rng.randint(-14, 14) * step
         return rng.choice(LITERALS).format(at, at.date())
 
-    for _ in range(200):
+    for _ in range(count := sample_size(200)):
         wrappers, x = [*rng.choices(WRAPPERS, k=rng.randint(0, 2)), WRAPPERS[0]], "{x}"
         for wrapper in rng.sample(wrappers, len(wrappers)):
             x = wrapper.format(zone=zone, x=x)
@@ -90,7 +91,7 @@ def test_random_conditions_select_the_same_rows(site: Site, zone: str) -> None:
         replaced += zone not in new
         found = site.engine.sql(site.physical(new)).fetchall()
         assert found == site.oracle.sql(sql).fetchall(), (sql, new)
-    assert replaced > 40
+    assert replaced > count // 5
 
 
 @pytest.mark.parametrize(
