@@ -135,7 +135,8 @@ class PlainPages:
 def page(options: argparse.Namespace) -> Iterator[Measurement]:
     """Send one page after another. The cluster and DuckDB take turns with the same pages."""
     database = converted(options.data, options.rows, options.schema)
-    pages = new_pages(SCHEMAS[options.schema], options.seed, compares=options.compare)
+    schema, fixed = SCHEMAS[options.schema], options.where
+    pages = new_pages(schema, options.seed, compares=options.compare, fixed=fixed)
     cpu, plain_cpu, latencies, plain_latencies, sent = Counter[str](), 0.0, [], [], []
     with (
         database.open() as plain,
@@ -492,6 +493,7 @@ def parse_options() -> argparse.Namespace:
     throughput.add_options(parser)
     add("--schema", choices=SCHEMAS, default="sales", help="page: names, types and spellings")
     add("--compare", action="store_true", help="page: five tiles compare periods or fill gaps")
+    add("--where", nargs="+", default=(), help="page: conditions for all tiles, as in 'price > 5'")
     add("--viewers", type=int, default=60, help="viewers: size of a batch, a multiple of 12")
     add("--outliers", action="store_true", help="viewers: add sales in the years 1970 and 9999")
     add("--no-cache", action="store_true", help="viewers: turn off all result caches")

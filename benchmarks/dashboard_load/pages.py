@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, date, datetime, timedelta
 from typing import Final
 
@@ -66,11 +66,16 @@ def tile(name: str, conditions: Iterable[str]) -> str:
     )
 
 
-def new_pages(schema: Schema, seed: object, *, compares: bool = False) -> Iterator[Page]:
-    """Yield pages that each have a new period. Every second page has one or two filters."""
+def new_pages(
+    schema: Schema, seed: object, *, compares: bool = False, fixed: Sequence[str] = ()
+) -> Iterator[Page]:
+    """Yield pages that each have a new period. Every second page has one or two filters.
+
+    All pages also have the conditions `fixed`.
+    """
     rng = random.Random(str(seed))
     for number, (start, end) in enumerate(new_periods(rng)):
-        conditions = [f"sold_on >= DATE '{start}' AND sold_on < DATE '{end}'"]
+        conditions = [f"sold_on >= DATE '{start}' AND sold_on < DATE '{end}'", *fixed]
         conditions += random_filters(rng, number % 2 * rng.randint(1, 2))
         tiles = {name: tile(name, conditions) for name in PAGE}
         before, filters = start - (end - start), " AND ".join(["", *conditions[1:]])

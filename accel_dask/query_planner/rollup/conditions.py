@@ -94,7 +94,7 @@ def storable_parameters(names: Names, routes: Sequence[DatasetRoute]) -> dict[in
     values. Return the name of that column by the number of each parameter.
     """
     current = dict(zip(map(id, names.scans.values()), routes, strict=True))
-    found, literals = {}, range(len(names.parsed.assumptions.examples))
+    found, literals = dict[int, str](), range(len(names.parsed.assumptions.examples))
     for comparison in _comparisons(names):
         sources = filter(None, map(names.table_column, comparison.find_all(exp.Column)))
         columns = {one.name: (one, current[id(scan)]) for scan, one in sources}
