@@ -305,7 +305,9 @@ def test_twins_agree_on_joins_that_a_rollup_replaces(twins: Twins) -> None:
 def test_twins_agree_on_expressions_that_a_rollup_stores(twins: Twins) -> None:
     sql = "SELECT {} AS k, count(*) AS n FROM visits t GROUP BY 1"
     keys = ("fee > 50", "length(email)", "length(diagnosis::TEXT)")
-    findings = compare(twins, requests_for(map(sql.format, keys)))
+    conditions = ("fee > 50", "fee > 51", "length(email) > 3", "length(diagnosis::TEXT) > 3")
+    filtered = map("SELECT count(*) AS n FROM visits t WHERE {}".format, conditions)
+    findings = compare(twins, requests_for([*map(sql.format, keys), *filtered]))
     assert not findings.differences, "\n".join(findings.differences)
     assert "rollup/computed" in {name.partition(":")[0] for name, _ in findings.rewrites}
 
