@@ -94,7 +94,7 @@ def storable_parameters(names: Names, routes: Sequence[DatasetRoute]) -> dict[in
     values. Return the name of that column by the number of each parameter.
     """
     current = dict(zip(map(id, names.scans.values()), routes, strict=True))
-    found, literals = dict[int, str](), range(len(names.parsed.assumptions.examples))
+    found, literals = dict[int, str](), len(names.parsed.assumptions.examples)
     for comparison in _comparisons(names):
         sources = filter(None, map(names.table_column, comparison.find_all(exp.Column)))
         columns = {one.name: (one, current[id(scan)]) for scan, one in sources}
@@ -102,7 +102,7 @@ def storable_parameters(names: Names, routes: Sequence[DatasetRoute]) -> dict[in
             is_time = Type.of(column.type).is_time or name in route.derive(unix_columns)
             if (len(columns) > 1 or not is_time) and name in route.derive(_varied_columns):
                 numbers = map(parameter_of, comparison.find_all(exp.Literal))
-                found |= {number: name for number in numbers if number in literals}
+                found |= {n: name for n in numbers if n is not None and n < literals}
     return found
 
 
