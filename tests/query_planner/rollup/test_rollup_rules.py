@@ -91,6 +91,7 @@ daily | with f as not materialized (select * from flights where flag), a as (sel
 daily | select avg(total), count(*) from (select carrier, "at"::date, sum(price) as total from flights where flag group by 1, 2)
 daily | select sum(carrier) from flights
 daily | select sum(a.kind) from flights f join airlines a using (carrier)
+daily | select sum(a.kind + x) from flights f join airlines a using (carrier)
 daily | select carrier, count(*) from flights f where not exists (select 1 from airlines where kind = 7) group by 1
 daily | select carrier, rank() over (order by sum(price) desc) as r, sum(count(*)) over () as n from flights group by carrier
 daily | select rank() over (order by sum(price)), carrier from flights group by carrier
@@ -154,7 +155,7 @@ finer grain | select sum(case when "at" = '2013-01-01 10:00' then price end) fro
 join | select count(*) from flights natural join airlines
 join | select label, count(*) from airlines semi join flights using (carrier) group by label
 join key x | select count(*) from flights join hops using (x)
-sum() of an expression of kind, x is not a measure | select sum(a.kind + x) from flights f join airlines a using (carrier)
+sum() of an expression of kind, x is not a measure | select sum(greatest(a.kind, x)) from flights f join airlines a using (carrier)
 x is not a dimension | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = x)
 finer grain | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier and f."at" >= '2013-01-01 10:30')
 aggregates an outer column | select (select sum(f.carrier) from airlines limit 1) as n, count(*) from flights f
