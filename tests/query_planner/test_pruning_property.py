@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 import duckdb
 import pytest
 import sqlglot
-from batches import sample_size
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from planner_spread_world import field_stats
@@ -359,10 +358,10 @@ def of(alias: str) -> list[str]:
 
 def check_random_queries(worlds: list[World], queries: st.SearchStrategy[str]) -> None:
     """Check many queries, and require that enough of them dropped shards to prove something."""
-    seen, examples = Counter[str](), sample_size(1200)
+    seen: Counter[str] = Counter()
 
     @settings(
-        max_examples=examples,
+        max_examples=800,
         deadline=None,
         database=None,
         suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
@@ -373,10 +372,10 @@ def check_random_queries(worlds: list[World], queries: st.SearchStrategy[str]) -
 
     check_one()
     total = seen["pruned"] + seen["all shards kept"]
-    assert total > examples * 2 // 3, seen
+    assert total > 666, seen
     assert seen["pruned"] > total // 3, seen
     assert seen["pruned, with rows"] > total // 10, seen
-    assert seen["the engine failed"] <= max(total // 100, 8), seen
+    assert seen["the engine failed"] <= total // 100, seen
 
 
 def test_a_filtered_table_gives_the_same_rows_from_its_kept_shards(worlds: list[World]) -> None:
@@ -390,7 +389,7 @@ def test_search_in_a_list_value_gives_the_same_rows_from_the_kept_shards(
 ) -> None:
     rng, seen = random.Random(1), Counter[str]()
     forms = ["{0} = ANY ([{1}])", "list_contains([{1}], {0})"]
-    for _ in range(count := sample_size(1500)):
+    for _ in range(1500):
         name, world = rng.choice(NAMES), rng.choice(worlds)
         constants = CONSTANTS[FAMILY[re.split(r"[._]", name)[-1]]]
         items = rng.choices([*constants, "NULL"], k=rng.choice([0, 1, 1, 2, 2, 3]))
@@ -398,7 +397,7 @@ def test_search_in_a_list_value_gives_the_same_rows_from_the_kept_shards(
         condition = rng.choice(["{}", "{}", "NOT ({})", "({}) IS NOT FALSE"]).format(search)
         with suppress(duckdb.BinderException):  # The items of a list need a common type.
             check(world, f"SELECT i, s, day, ts, m FROM t__1 WHERE {condition}", seen)
-    assert seen["pruned, with rows"] > count // 15, seen
+    assert seen["pruned, with rows"] > 100, seen
 
 
 KEYS = ["i", "day", "s", "m", "ok", "ok", "d", "f", "b"]
