@@ -182,6 +182,7 @@ STATEMENTS = [
     "SELECT id FROM t, (SELECT DATE '1000-01-01' AS \"current_date\")",
     "SELECT id, DATE '1000-01-01' AS \"current_date\" FROM t",
     "SELECT email, kind, count(*) FROM t WHERE id < 0 GROUP BY ALL",
+    "SELECT kind, count(*) FROM t GROUP BY ALL HAVING email <> ''",
     "SELECT kind, 'a'::VARCHAR AS a FROM t GROUP BY CUBE (kind)",
     "SELECT (SELECT max(email || c.name) FROM t) AS m FROM customers c",
     "SELECT TRY(date_trunc(email, day)) AS d FROM t",

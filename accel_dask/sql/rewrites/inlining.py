@@ -13,7 +13,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key, Source
-from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.calls import is_aggregate, possible_keys
 from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
@@ -153,6 +153,8 @@ def can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
         return False
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
     if any(map(_cannot_be_parenthesized, clause)):
+        return False
+    if any(column is key for key in possible_keys(select)):
         return False
     if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
         return True

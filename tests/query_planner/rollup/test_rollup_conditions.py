@@ -183,3 +183,22 @@ def test_explain_suggests_the_condition() -> None:
     context = replace(context, routing=RoutingTable(1, {EVENTS: route}, {}, {}, b""))
     declaration = shlex.split(rollup_advice(sql, context, RollupStatus()).split("`")[1])[-1]
     assert declaration == "rollup_1: x > 17; count(*)"
+
+
+@pytest.mark.parametrize(
+    ("sql", "rollup"),
+    [
+        ("product, count(*) FROM sales GROUP BY ALL HAVING price > 0", ""),
+        ("product, count(*) FROM sales GROUP BY ALL HAVING month(ts) = 1", ""),
+        ("month(ts) + 1 AS m, count(*) FROM sales GROUP BY ALL HAVING month(ts) = 1", ""),
+        ("count(*) FROM (SELECT month(ts) AS m FROM sales) GROUP BY ALL HAVING m > 0", ""),
+        ("month(ts) AS m, count(*) FROM sales GROUP BY ALL HAVING month(ts) = 1", "r"),
+        ("month(ts) AS m, count(*) FROM sales GROUP BY ALL HAVING m = 1 AND sum(price) > 0", "r"),
+    ],
+)
+def test_group_by_all_keeps_the_keys_that_having_adds(
+    stored: PlanningGateway, sql: str, rollup: str
+) -> None:
+    plan = stored.plan(sql := f"SELECT {sql} ORDER BY ALL")
+    assert plan.datasets[0].rollup == rollup
+    assert stored.world.run(plan) == stored.world.expected(sql)
