@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.measures.expressions import cast, typed
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, filtered
-from accel_dask.sql.types import MAX_DIGITS, Type
+from accel_dask.sql.types import BIGINT, MAX_DIGITS, decimal
 
 _MAX_TERMS: Final = 8
 _MAX_DIGITS: Final = 32
-"""Terms with more digits could overflow in `(a - b) * c`, even though the difference is small."""
+"""With more digits, the sums of `a` and `b` could overflow even though `a - b` is small."""
 
 
 class Term(NamedTuple):
@@ -48,7 +48,7 @@ def terms_of(node: Expression) -> list[Term]:
     if len(are_joined) < 2:
         return [Term(False, (), (node,)) if False in are_joined else Term(False, (node,), ())]
     match node.operator, [*map(terms_of, node.operands)]:
-        case "CAST", [terms] if node.key == node.operands[0].key:
+        case "CAST", [terms] if _unwidened(node) is not node:
             pass
         case "NEGATE", [operand]:
             terms = _negated(operand)
@@ -60,12 +60,12 @@ def terms_of(node: Expression) -> list[Term]:
                 for a in left
                 for b in right
             ]
-            if terms[1:] and any(sum(map(_digits, a.fixed + a.own)) > _MAX_DIGITS for a in terms):
-                raise UnsupportedExpression("multiplying it out might overflow")
         case _:
             raise UnsupportedExpression("it is not a measure of the rollup")
     if len(terms) > _MAX_TERMS:
         raise UnsupportedExpression("it has too many terms")
+    if terms[1:] and any(_digits_of(term, node) > _MAX_DIGITS for term in terms):
+        raise UnsupportedExpression("its terms might overflow before they cancel")
     return terms
 
 
@@ -75,7 +75,7 @@ def own_product(
     """Return the product of `factors` in the rows in which no own factor of `terms` is NULL."""
     first, *others = sorted(factors, key=lambda one: one.key)
     if others:  # The query might have multiplied by a wider factor first.
-        first = cast(first, Type.of(f"DECIMAL({MAX_DIGITS},{first.type.scale})"))
+        first = cast(first, decimal(MAX_DIGITS, first.type.scale))
     product = reduce(lambda a, b: Expression("*", (a, b)), others, first)
     absent = {one.key: one for term in terms for one in term.own if may_be_null(one)}
     keys = sorted(absent.keys() - {one.key for one in factors})
@@ -85,9 +85,19 @@ def own_product(
     return typed(product, lambda column: column)
 
 
-def _digits(factor: Expression) -> int:
-    is_widened = factor.operator == "CAST" and factor.key == factor.operands[0].key
-    return _digits(factor.operands[0]) if is_widened else factor.type.precision
+def _digits_of(term: Term, node: Expression) -> int:
+    """Return the digits that `term` can be expected to need in the expansion of `node`."""
+    kinds = [_unwidened(factor).type for factor in term.fixed + term.own]
+    if node.operator == "*":
+        return sum(kind.precision for kind in kinds)
+    # Exports declare 38 digits for any number, but only integers such as Unix times are large.
+    integers = (min(kind.precision, BIGINT.precision) for kind in kinds if kind.is_whole)
+    return max(integers, default=0) + node.type.scale
+
+
+def _unwidened(node: Expression) -> Expression:
+    is_widened = node.operator == "CAST" and node.key == node.operands[0].key
+    return _unwidened(node.operands[0]) if is_widened else node
 
 
 def _negated(terms: Sequence[Term]) -> list[Term]:

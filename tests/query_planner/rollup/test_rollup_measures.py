@@ -293,6 +293,14 @@ def test_wide_products_are_not_multiplied_out(worlds: list[SpreadWorld]) -> None
     assert not measures_of_sales(worlds[0], JOINED_SUM.format(wide))
 
 
+@pytest.mark.parametrize(("scale", "is_split"), [(9, True), (18, False)])
+def test_a_large_scale_leaves_no_room_for_the_sums_of_large_integers(
+    worlds: list[SpreadWorld], scale: int, is_split: bool
+) -> None:
+    value = f"coalesce(qty, 0::BIGINT) - length(region) + rate::DECIMAL(38, {scale})"
+    assert bool(measures_of_sales(worlds[0], JOINED_SUM.format(value))) is is_split
+
+
 def random_polynomial(rng: random.Random, depth: int) -> str:
     if not depth or rng.random() < 0.2:
         own = ["price", "qty", "discount", "coalesce(qty, 2)", "sales.store"]
