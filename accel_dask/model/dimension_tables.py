@@ -1,4 +1,4 @@
-"""Looks up the dimension tables whose attributes a dataset's rollups store."""
+"""Looks up the tables from which a dataset's rollups take attributes and dictionaries."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from dataclasses import replace
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import MAX_SHARDS, joins_of
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
+from accel_dask.model.datasets.measures.bitmaps import with_dictionary
 from accel_dask.model.ids import DatasetId, TenantId, WorkerId
 
 
@@ -20,14 +21,24 @@ def dimension_table(view: ClusterView, dataset: DatasetId) -> DimensionTable | N
     return DimensionTable(name=dataset.name, columns=epoch.columns, shards=shards)
 
 
-def with_tables(view: ClusterView, tenant: TenantId, rollup: Rollup) -> Rollup:
-    """Return `rollup` with those of its dimension tables that are being served."""
-    return with_found_tables(rollup, lambda name: dimension_table(view, DatasetId(tenant, name)))
+def dependencies(dataset: str, rollup: Rollup) -> dict[str, str]:
+    """Map each join and each bitmap with a dictionary in `rollup` to the table that it reads."""
+    joins = {str(join): join.table for join in joins_of(rollup.dimensions)}
+    return joins | dict.fromkeys(with_dictionary(rollup.measures), dataset)
 
 
-def with_found_tables(rollup: Rollup, find: Callable[[str], DimensionTable | None]) -> Rollup:
-    """Return `rollup` with those of its dimension tables that `find` returns by their names."""
-    names = dict.fromkeys(join.table for join in joins_of(rollup.dimensions))
+def with_tables(view: ClusterView, dataset: DatasetId, rollup: Rollup) -> Rollup:
+    """Return the rollup of `dataset` with those of its tables that are being served."""
+    return with_found_tables(
+        dataset.name, rollup, lambda name: dimension_table(view, DatasetId(dataset.tenant, name))
+    )
+
+
+def with_found_tables(
+    dataset: str, rollup: Rollup, find: Callable[[str], DimensionTable | None]
+) -> Rollup:
+    """Return the rollup of `dataset` with those of its tables that `find` returns by name."""
+    names = dict.fromkeys(dependencies(dataset, rollup).values())
     return replace(rollup, tables=tuple(filter(None, map(find, names)))) if names else rollup
 
 

@@ -13,7 +13,7 @@ import pytest
 from simulated_world import SECOND, make_dataset
 
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
-from accel_dask.model.datasets.measures.bitmaps import GROUPED_BITS_PER_ROW
+from accel_dask.model.datasets.measures.bitmaps import HASHED_BITS_PER_ROW
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, check_rollups, parse_rollup
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
@@ -213,7 +213,7 @@ def test_grouped_distinct_count_can_afford_more_bitmaps() -> None:
     wanted = requirement(f"{DAY}, status", "bitstring_agg(customer, 0, 599999)")
     total, grouped = Site(), Site()
     total.run([wanted], steps=5)
-    grouped.run([replace(wanted, bits_per_row=GROUPED_BITS_PER_ROW)], steps=5)
+    grouped.run([replace(wanted, bits_per_row=HASHED_BITS_PER_ROW)], steps=5)
     assert (total.builds, len(grouped.builds)) == ([], 1)
 
 
@@ -578,3 +578,40 @@ def test_rollup_stores_the_key_of_an_unsuitable_dimension_table(problem: str) ->
     site.run(tiles, steps=5)
     assert [one.dimensions for one in site.rollups] == [("product",)]
     assert site.serving(tiles[0])
+
+
+def local_sizes(version: str = "a") -> Sizes:
+    own = DimensionTable(name=SALES.name, columns=COLUMNS, shards=(ShardId(version),))
+    tables = DimensionTables(own=own)
+    return Sizes(COLUMNS, ROWS, 1, sizes().profiles, spans=sizes().spans, tables=tables)
+
+
+@pytest.mark.parametrize(
+    ("dimensions", "is_local", "has_dictionary"),
+    [(DAY, True, True), (DAY, False, False), ("", True, False)],
+    ids=["by day", "spread", "small enough as a dimension"],
+)
+def test_a_dictionary_is_the_last_resort(
+    dimensions: str, is_local: bool, has_dictionary: bool
+) -> None:
+    site, measure = Site(), "bitstring_agg(customer)"
+    site.facts = replace(site.facts, sizes=local_sizes() if is_local else sizes())
+    bounded = requirement(DAY, "bitstring_agg(product, 0, 1279)")
+    site.run([requirement(dimensions, measure), bounded, *TILES], steps=8)
+    found = [set(one.measures) for one in site.rollups if measure in one.measures]
+    # No other query must lose its rollup while the dictionary is rebuilt.
+    assert found == [{"count(*)", measure}] * has_dictionary
+    assert site.serving(requirement("customer")) or dimensions
+
+
+def test_a_dataset_that_keeps_changing_loses_only_its_dictionary() -> None:
+    site, distinct = Site(), requirement(DAY, "bitstring_agg(customer)")
+    site.facts = replace(site.facts, sizes=local_sizes())
+    site.run([distinct, *TILES], steps=8)
+    for number, seconds in enumerate([HOUR] * 5 + [60] * 4):
+        assert site.serving(distinct)
+        site.facts = replace(site.facts, sizes=local_sizes(str(number)))
+        site.run([distinct, *TILES], seconds=seconds)
+    site.run([distinct, *TILES], steps=5)
+    assert not site.serving(distinct)
+    assert all(site.serving(tile) for tile in TILES)

@@ -23,8 +23,7 @@ from routes import executor_route
 
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast, with_types
 from accel_dask.executor.parts.rounds import requested
-from accel_dask.model.datasets.attributes import joins_of
-from accel_dask.model.datasets.dataset import ColdPolicy, DimensionTable, Rollup
+from accel_dask.model.datasets.dataset import ColdPolicy, DimensionTable
 from accel_dask.model.datasets.distribution import NULL_BUCKET, Distribution
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.rollup import (
@@ -37,6 +36,7 @@ from accel_dask.model.datasets.rollup import (
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds
 from accel_dask.model.datasets.time_grains import grains_of
 from accel_dask.model.datasets.unix_times import UNIX_TYPES
+from accel_dask.model.dimension_tables import with_found_tables
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, RoutingTable
@@ -311,7 +311,10 @@ def world_of(
             _attach(sharded, shard, part, columns)
     for name, parts in cuts.items():
         dataset, columns = DatasetId(ACME, name), tables[name].columns
-        wanted = [_with_tables(parse_rollup(text), tables) for text in rollups.get(name, ())]
+        wanted = [
+            with_found_tables(name, parse_rollup(text), tables.get)
+            for text in rollups.get(name, ())
+        ]
         declared = resolve_rollups(dataset, wanted, columns)
         shards, counts = [], []
         times = {one.name: one for one in columns if one.name in known and grains_of(one.type)}
@@ -386,11 +389,6 @@ def _divided(
                 buckets[name].append(bucket)
                 shards[name].append(part.filter(pa.array([b == bucket for b in own], pa.bool_())))
     return by_key, buckets, shards
-
-
-def _with_tables(rollup: Rollup, tables: Mapping[str, DimensionTable]) -> Rollup:
-    names = dict.fromkeys(join.table for join in joins_of(rollup.dimensions))
-    return replace(rollup, tables=tuple(tables[name] for name in names))
 
 
 def cooled(world: SpreadWorld, seed: int) -> SpreadWorld:

@@ -32,7 +32,8 @@ SELECT {part} AS part, TIMESTAMP '{first}' + to_microseconds(i * {step}) AS ts,
     nullif(hash(i, {salt}, 1) % 500, 7)::INT AS customer,
     '{{"kind": ' || ['"view"', '"buy"', 'null'][1 + (hash(i, {salt}, 2) % 3)::INT] || '}}'
         AS payload,
-    ts + to_minutes(nullif(hash(i, {salt}, 3) % 5000, 0)::INT) AS shipped
+    ts + to_minutes(nullif(hash(i, {salt}, 3) % 5000, 0)::INT) AS shipped,
+    'user ' || (customer + {part} * 100) AS login
 FROM range({rows}) t(i)
 """
 _STORES: Final = """
@@ -49,7 +50,17 @@ FROM range(120) t(i)
 GRANTS: Final = {
     "sales": Grant(
         table="sales",
-        columns=("ts", "store", "channel", "price", "quantity", "customer", "payload", "shipped"),
+        columns=(
+            "ts",
+            "store",
+            "channel",
+            "price",
+            "quantity",
+            "customer",
+            "payload",
+            "shipped",
+            "login",
+        ),
         where="channel <> 'c3'",
         masks=(Mask(column="channel", expression="upper(channel)"),),
     ),
@@ -206,6 +217,7 @@ KINDS: Final = {
         "GROUP BY 1 ORDER BY 1"
     ),
     "distinct": "SELECT count(DISTINCT customer) AS n FROM sales WHERE {when}",
+    "dictionary": "SELECT count(DISTINCT login) AS n FROM sales WHERE {when}",
     "percentile": (
         "SELECT median(quantity) AS m, quantile_disc(quantity, 0.9) AS q FROM sales WHERE {when}"
     ),
@@ -233,6 +245,7 @@ PAGE_ROLLUPS: Final = tuple(
     for name, rest in {
         "kinds": "payload->>'kind'; count(*), avg(date_diff('minute', ts, shipped))",
         "customers": "; bitstring_agg(customer, 0, 499)",
+        "logins": "; bitstring_agg(login)",
         "quantities": "quantity, price > 12.5; count(*)",
         "regions": "stores[store = store].region; sum(price)",
     }.items()
@@ -243,6 +256,7 @@ ROLLUP_OF: Final = {
     "guarded filter": "quantities",
     "stored condition": "quantities",
     "distinct": "customers",
+    "dictionary": "logins",
     "percentile": "quantities",
     "attribute": "regions",
     "outer attribute": "regions",

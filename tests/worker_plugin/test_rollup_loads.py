@@ -7,6 +7,7 @@ from datetime import date, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import duckdb
 import pyarrow as pa
@@ -20,16 +21,18 @@ from accel_dask.errors import (
     ValidationFailed,
     error_class,
 )
-from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask, RollupOrder
 from accel_dask.model.datasets.rollup import (
     check_rollups,
     parse_rollup,
     resolve_rollups,
+    rollup_key,
     rollup_table,
 )
 from accel_dask.model.datasets.snapshot import Column, DataFile
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
+from accel_dask.model.serving.rollups import rollup_shard_id
 from accel_dask.worker_plugin.loader import build_rollups
 from accel_dask.worker_plugin.loader.main import load_shard
 from accel_dask.worker_plugin.loader.rollup_files import load_rollups
@@ -349,3 +352,41 @@ def test_sample_gives_distinct_counts_and_dependencies() -> None:
         columns = [Column(name=name, type="") for name in ("id", "city", "nation", "size")]
         found = sampled_statistics(connection, columns, 20_000, [19_000, 800, 35, 6])
     assert found == ((19_000, 250, 24, 7), ((1, 2),))
+
+
+def dictionary_orders(tmp_path: Path, measure: str) -> list[LoadOrder]:
+    """Load two shards with overlapping values of `s`, and return the order for each one's file."""
+    orders = []
+    for digit, values in (("5", "bbac"), ("6", "dcbe")):
+        order = order_for(tmp_path)
+        path = Path(order.task.files[0].path)
+        pq.write_table(pq.read_table(path).set_column(2, "s", pa.array([*values])), path)
+        files = (replace(order.task.files[0], size_bytes=path.stat().st_size),)
+        task = replace(order.task, shard_id=ShardId(digit * 32), files=files)
+        orders.append(replace(order, task=task, is_resident=True))
+        load_shard(orders[-1])
+    shards, columns = tuple(one.task.shard_id for one in orders), COLUMNS[:6]
+    own = DimensionTable(name=TRIPS.name, columns=columns, shards=shards)
+    rollup = replace(parse_rollup(f"r: ; {measure}"), tables=(own,))
+    key = rollup_key(rollup_table(TRIPS, rollup, columns))
+    files_of = (RollupOrder(shard_id=rollup_shard_id(one, key), rollup=rollup) for one in shards)
+    return [replace(one, rollups=(file,)) for one, file in zip(orders, files_of, strict=True)]
+
+
+@pytest.mark.parametrize("step", [1, -1], ids=["computed", "taken from the last file"])
+def test_files_agree_on_the_bits_of_a_dictionary(tmp_path: Path, step: int) -> None:
+    first, last = orders = dictionary_orders(tmp_path, "bitstring_agg(s)")
+    with patch.object(
+        build_rollups, "_create_dictionary", wraps=build_rollups._create_dictionary
+    ) as create:
+        assert [built(order) for order in orders[::step]] == [(1,), (1,)]
+    assert create.call_count == (2 if step == 1 else 1)
+    query = "SELECT #2::VARCHAR, (SELECT count(*) FROM duckdb_tables()) FROM rollup_r"
+    assert [loaded(first, query), loaded(last, query)] == [[("11100", 1)], [("01111", 2)]]
+
+
+def test_a_dictionary_that_raises_fails_the_build_without_showing_a_value(tmp_path: Path) -> None:
+    first, _ = dictionary_orders(tmp_path, "bitstring_agg(CAST('secret ' || s AS INTEGER))")
+    with pytest.raises(ValidationFailed) as raised:
+        built(first)
+    assert "secret" not in str(raised.value)

@@ -65,7 +65,7 @@ EVERY_HOST: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DimensionTable:
-    """The rows of another dataset of the tenant, from which a rollup takes attributes."""
+    """The rows of a dataset of the tenant, from which a rollup takes attributes or a dictionary."""
 
     name: str
     columns: tuple[Column, ...]
@@ -83,7 +83,10 @@ class Rollup:
     measures: tuple[str, ...]
     """Aggregates to compute, such as `count(*)` or `sum(delay)`."""
     tables: tuple[DimensionTable, ...] = ()
-    """The dimension tables that the rollup's files are built from. A declaration has none."""
+    """The tables that each of the rollup's files is built from. A declaration has none.
+
+    They are its dimension tables, and the dataset itself if a bitmap has a dictionary.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

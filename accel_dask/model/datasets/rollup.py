@@ -111,7 +111,7 @@ class RollupTable:
     computed: tuple[tuple[Column, Expression], ...] = ()
     """The column and the typed expression of each dimension that is an expression."""
     tables: tuple[DimensionTable, ...] = ()
-    """The dimension tables from which the attributes come."""
+    """See `Rollup.tables`."""
 
     @property
     def computed_sql(self) -> dict[str, str]:
@@ -489,13 +489,13 @@ def _reference(where: str, by_name: dict[str, Column], node: Expression) -> Expr
 def _measure(where: str, text: str) -> tuple[Function, Expression | None]:
     try:
         bitmap = parse_bitmap(text)
-        return parse_aggregate(f"min({bitmap[0]})" if bitmap else text)
+        return parse_aggregate(f"min({bitmap.argument})" if bitmap else text)
     except UnsupportedExpression as why:
         raise ConfigError(
             f"{where}: {text!r} is not a measure: {why}. Use count(*), or an aggregate such as "
             "sum, avg, min, max or stddev of an expression over the dataset's columns. For a "
-            "percentile or a distinct count, make the column a dimension. For a distinct count of "
-            "integers, you can also use bitstring_agg(column, lowest, highest)."
+            "percentile or a distinct count, make the column a dimension. For a distinct count, "
+            "you can also use bitstring_agg(column) or bitstring_agg(column, lowest, highest)."
         ) from why
 
 
@@ -510,7 +510,7 @@ def _stored_measures(where: str, text: str, by_name: dict[str, Column]) -> tuple
         for measure in measures:
             parse_aggregate(str(measure))
         if argument and (bitmap := parse_bitmap(text)):
-            measures = bitmap_measures(argument, bitmap[1])
+            measures = bitmap_measures(argument, bitmap.values)
     except UnsupportedExpression as why:
         raise SchemaUnsupported(f"{where}: Cannot use {text} because {why}.") from why
     return measures

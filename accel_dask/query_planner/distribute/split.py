@@ -42,7 +42,7 @@ from accel_dask.sql.tree import Edit
 
 
 class RewriteRejected(Exception):
-    """Raised if the gate rejects a statement after it was rewritten to read rollups."""
+    """Raised if a statement cannot run after it was rewritten to read rollups."""
 
 
 class Printer:
@@ -77,6 +77,8 @@ class Printer:
         """
         if assignment.spread is not None:
             if self._spread is None:
+                if any(one.type == "BIT" for read in self._rollups.values() for one in read):
+                    raise RewriteRejected("its bitmaps cannot be transferred between executors")
                 with compile_lock():
                     names = self.rebound(run.scans, context)
                     self._spread = SpreadQuery(distributable(names, context))

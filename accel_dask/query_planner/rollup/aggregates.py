@@ -152,11 +152,13 @@ class AggregateRewrite:
         assert bitmap.argument is not None
         measures = bitmap_measures(bitmap.argument, bitmap.values)
         self.measures.update(measures)
-        bits, value = (
+        bits, *value = (
             Sql(template, condition, qualified(self.table, self._column(one).name))
             for one in measures
         )
-        single = Sql("bitstring_agg(CAST({} AS BIGINT){}){}", value, bitmap.bounds_sql, suffix)
+        if bitmap.dictionary:
+            return Sql("coalesce(bit_count(bit_or({}){}), 0)", bits, suffix)
+        single = Sql("bitstring_agg(CAST({} AS BIGINT){}){}", *value, bitmap.bounds_sql, suffix)
         template = "coalesce(bit_count({0} | coalesce(bit_or({1}){2}, {0})), 0)"
         return Sql(template, single, bits, suffix)
 

@@ -25,7 +25,12 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.datasets.measures import expressions
-from accel_dask.model.datasets.measures.bitmaps import BITMAP, BITS_PER_ROW, GROUPED_BITS_PER_ROW
+from accel_dask.model.datasets.measures.bitmaps import (
+    BITMAP,
+    BITS_PER_ROW,
+    HASHED_BITS_PER_ROW,
+    STRING_BITS_PER_ROW,
+)
 from accel_dask.model.datasets.measures.measure import COUNT, Measure
 from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, field_of
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
@@ -74,7 +79,7 @@ from accel_dask.sql.nodes import (
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit, called, parameter_of
-from accel_dask.sql.types import FLOATS
+from accel_dask.sql.types import FLOATS, Kind
 
 _CLAUSES: Final = frozenset(
     [
@@ -226,9 +231,6 @@ class RollupMatch:
         self._calls = [call for part in self._values() for call in calls_in(part)]
         self.row_cost: Final = row_cost(self._calls, names.type_of)
         """The cost of one rollup row without its bitmaps, relative to one row of the table."""
-        self.bits_per_row: Final = (
-            GROUPED_BITS_PER_ROW if select.args.get("group") else BITS_PER_ROW
-        )
         is_grouped = bool(self._calls) or self._has_grouping()
         if not is_grouped and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
@@ -257,6 +259,14 @@ class RollupMatch:
         spans = map(self._span, self._unread_items)
         unread = (Edit(start=start, end=end, replacement="(1)") for start, end in spans)
         return [*edits, *self._names(edits), *unread]
+
+    @property
+    def bits_per_row(self) -> int:
+        """The number of bits in the bitmaps of `measures` that cost as much as a table's row."""
+        kinds = {one.argument.type.kind for one in self.measures if one.dictionary and one.argument}
+        if Kind.TEXT in kinds:
+            return STRING_BITS_PER_ROW
+        return HASHED_BITS_PER_ROW if kinds or self._select.args.get("group") else BITS_PER_ROW
 
     def matches(self, rollup: RollupTable) -> bool:
         """Return whether the SELECT can read `rollup`."""

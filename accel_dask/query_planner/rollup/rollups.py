@@ -26,7 +26,7 @@ from accel_dask.query_planner.plan import Miss, PlanContext
 from accel_dask.query_planner.rollup.grains import TimeRange
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.periods import Cut, Period, era
-from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, rollups_of
+from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, bits_of, rollups_of
 from accel_dask.query_planner.time_limits import Limit
 from accel_dask.sql.bind.scans import Edges, Scan
 from accel_dask.sql.bind.scopes import Names
@@ -79,6 +79,7 @@ class _Match(NamedTuple):
     """See `RollupMatch.row_cost`."""
     bitmap_cost: float
     """The additional cost of the bitmaps in one row of the rollup."""
+    has_dictionary: bool
 
 
 _Matched = tuple[Hashable, tuple[str, ...]]
@@ -210,9 +211,10 @@ class RollupChooser:
         read.update(match.computed.columns)
         mentions = self._names.parsed.mentions
         used = tuple(c for c in files.table.columns if c.name in read or mentions(folded(c.name)))
-        bits = sum(len(measure.values) for measure in match.measures)
+        cost = sum(bits_of(measure, scan.route) for measure in match.measures) / match.bits_per_row
+        has_dictionary = any(measure.dictionary for measure in match.measures)
         return _Match(
-            edits, used or files.table.columns, times, match.row_cost, bits / match.bits_per_row
+            edits, used or files.table.columns[:1], times, match.row_cost, cost, has_dictionary
         )
 
 
@@ -300,6 +302,8 @@ def _cost(
         edges, edge_rows = edges + len(cut.edges), edge_rows + cut.rows
         if time.is_first:
             share = periods[time.column].share
+    if edges and match.has_dictionary:
+        return _partial("a bitmap without bounds cannot count the rows of partial time buckets")
     if edges > _MAX_EDGES:
         return _partial(f"the query's filters include more than {_MAX_EDGES} partial time buckets")
     if edges and edge_rows >= table_rows:

@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.attributes import attribute_of, joins_of
 from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.measures.bitmaps import dictionary_size
+from accel_dask.model.datasets.measures.measure import Measure
 from accel_dask.model.datasets.measures.syntax import Expression
 from accel_dask.model.datasets.rollup import RollupTable, rollup_key, rollup_table
 from accel_dask.model.rollup_workload import AUTOMATIC_PREFIX
@@ -134,6 +136,17 @@ def has_function_of(route: DatasetRoute, column: str) -> bool:
     files = route.derive(rollups_of).files if route.rollups else ()
     nodes = (node for one in files for _, node in one.table.computed)
     return any({one.value for one in node.columns} == {column} for node in nodes)
+
+
+def bits_of(measure: Measure, route: DatasetRoute) -> int:
+    """Estimate the length of `measure` in a rollup of `route`. It is 0 unless it is a bitmap."""
+    if not (measure.dictionary and measure.argument):
+        return len(measure.values)
+    rows = [shard.rows or 0 for shard in route.shards]
+    largest, names = max(rows, default=0), {one.value for one in measure.argument.columns}
+    counts = zip(route.columns, route.distinct_values, strict=False)
+    values = max((count for column, count in counts if column.name in names), default=0)
+    return dictionary_size(values or largest, largest, sum(rows))
 
 
 def _files(base: DatasetRoute, number: int) -> RollupFiles:

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.errors import AccelError
-from accel_dask.model.datasets.attributes import attribute_of
+from accel_dask.model.datasets.attributes import MAX_SHARDS, attribute_of
 from accel_dask.model.datasets.dataset import Rollup
-from accel_dask.model.datasets.measures.bitmaps import bits_of, values_around
+from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, values_around
 from accel_dask.model.datasets.measures.measure import COUNT, SKETCH, Measure, bitmap_measures
 from accel_dask.model.datasets.measures.syntax import Expression, is_filtered
 from accel_dask.model.datasets.rollup import (
@@ -38,7 +38,7 @@ from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import value_range
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
-from accel_dask.query_planner.rollup.conditions import Constants
+from accel_dask.query_planner.rollup.conditions import Constants, varied_columns
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.stars import star_of
 from accel_dask.query_planner.rollup.stored import has_period
@@ -163,7 +163,8 @@ def _requirement(
         RollupMatch(select, scan, text, names, constants).edits(table)
     except (NoMatch, AccelError, RecursionError) as error:
         return _obstacle(error)
-    if bits_of(requirement.measures):  # Otherwise, queries with and without GROUP BY count as one.
+    # Without a bitmap, queries with and without GROUP BY count as one.
+    if bitmaps_in(requirement.measures):
         requirement = replace(requirement, bits_per_row=match.bits_per_row)
     periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
     return replace(requirement, periods=periods, keys=match.keys, row_cost=match.row_cost)
@@ -214,10 +215,16 @@ class _AnyRollup(Fact):
         names = [column.name for column in self.route.columns]
         if node.operator != "COLUMN" or node.value not in names or _is_spread(self.route):
             return None
-        bitmap, _ = bitmap_measures(argument)
-        bounds = value_range(self.route, names.index(node.value), range(len(self.route.shards)))
-        values = bounds and values_around(*bounds)
-        return replace(bitmap, values=values) if values else None
+        route, shards = self.route, range(len(self.route.shards))
+        bounds = node.type.is_whole and value_range(route, names.index(node.value), shards)
+        if bounds and (values := values_around(*bounds)):
+            return bitmap_measures(argument, values)[0]
+        # Each dictionary is built separately, so a condition becomes a dimension instead.
+        is_key = node is argument and not node.type.is_time
+        is_local = len(shards) <= MAX_SHARDS and not route.cold_shards
+        if is_key and is_local and node.value in route.derive(varied_columns):
+            return bitmap_measures(argument, range(0))[0]
+        return None
 
     def is_dimension(self, column: Expression) -> bool:
         return column.type.kind in {Kind.BOOLEAN, Kind.DATE, Kind.ENUM, Kind.TEXT}

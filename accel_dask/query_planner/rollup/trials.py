@@ -40,7 +40,7 @@ def refusal_of(
     tables = {one.dataset_id.name: table_of(one) for one in plan.routes}
     counts = tuple((math.ceil(share * (shard.rows or 0)),) for shard in route.shards)
     try:
-        joined = with_found_tables(rollup, tables.get)
+        joined = with_found_tables(route.dataset_id.name, rollup, tables.get)
         rollups = resolve_rollups(route.dataset_id, [joined], route.columns)
         route = replace(route, rollups=rollups, rollup_rows=counts)
         hosts = {one.address: _with_files(one, route) for one in route.executors}

@@ -66,10 +66,17 @@ class DimensionTables:
     """The dimension tables whose attributes the rollups of one dataset can store."""
 
     profile: Callable[[str], TableProfile | None] = lambda _: None
+    own: DimensionTable | None = None
+    """The dataset itself, if its hosts can build dictionaries of all of its shards."""
 
     def added_to(self, rollup: Rollup) -> Rollup:
-        """Return `rollup` with the columns of its dimension tables."""
-        return with_found_tables(rollup, lambda n: one.table if (one := self.profile(n)) else None)
+        """Return `rollup` with the tables that it is built from."""
+        return with_found_tables(self.own.name if self.own else "", rollup, self._table)
+
+    def _table(self, name: str) -> DimensionTable | None:
+        if self.own and name == self.own.name:
+            return self.own
+        return one.table if name and (one := self.profile(name)) else None
 
     def versions(self, rollup: Rollup) -> tuple[tuple[str, str], ...]:
         """Return the `Chosen.versions` of `rollup`."""
@@ -135,15 +142,20 @@ def _joins_in(dimensions: frozenset[Dimension]) -> tuple[Attribute, ...]:
 
 def dimension_tables_of(view: ClusterView, epoch: Epoch) -> DimensionTables:
     """Return the tables that the hosts of `epoch` could join with its shards."""
-    return DimensionTables(cache(partial(_profile, view, epoch)))
+    own = _reachable(view, epoch, epoch.dataset)
+    return DimensionTables(cache(partial(_profile, view, epoch)), own)
+
+
+def _reachable(view: ClusterView, fact: Epoch, name: str) -> DimensionTable | None:
+    """Return the table `name` if a host of each shard of `fact` has all of that table's shards."""
+    placement = view.placement(fact.dataset_id, fact.number)
+    groups = filter(None, placement.groups if placement else ())
+    is_local = placement and all(hosts_with(view, fact.tenant, [name], hosts) for hosts in groups)
+    return dimension_table(view, DatasetId(fact.tenant, name)) if is_local else None
 
 
 def _profile(view: ClusterView, fact: Epoch, name: str) -> TableProfile | None:
-    table = dimension_table(view, DatasetId(fact.tenant, name))
-    placement = view.placement(fact.dataset_id, fact.number)
-    if table is None or placement is None:
-        return None
-    if not all(hosts_with(view, fact.tenant, [name], hosts) for hosts in placement.groups if hosts):
+    if (table := _reachable(view, fact, name)) is None:
         return None
     replicas = [found[0] for shard in table.shards if (found := view.ready_replicas(shard))]
     rows, names = sum(one.rows for one in replicas), [column.name for column in table.columns]

@@ -13,12 +13,12 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial, reduce
-from itertools import pairwise
+from itertools import pairwise, repeat
 from operator import or_
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.attributes import attribute_of, joins_of
-from accel_dask.model.datasets.measures.bitmaps import bits_of
+from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, with_dictionary
 from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension, without_implied
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.rollup_workload import Demand, RollupRequirement, merged, serves, serves_all
@@ -132,7 +132,7 @@ def contributions(
     scan only if they read the same rollup.
     """
     saved = [0.0] * len(rollups)
-    for one in map(_unserved, demands):
+    for one in map(_unserved, demands, repeat(sizes)):
         if usable := _usable(one, rollups, sizes):
             otherwise = usable[1][0] if len(usable) > 1 else one.full_ms
             gain = otherwise - usable[0][0]
@@ -145,7 +145,7 @@ def total_saved_ms(demands: Iterable[Demand], rollups: Sequence[Available], size
     """Return the CPU time that `rollups` together save for `demands`."""
     return sum(
         one.full_ms - usable[0][0]
-        for one in map(_unserved, demands)
+        for one in map(_unserved, demands, repeat(sizes))
         if (usable := _usable(one, rollups, sizes))
     )
 
@@ -163,7 +163,7 @@ def propose(
     """
     pending, served, remaining_ms = [], set(), 0.0
     for demand in demands:
-        one = _unserved(demand)
+        one = _unserved(demand, sizes)
         if usable := _usable(one, rollups, sizes):
             one = one._replace(now_ms=usable[0][0])
             served.add(demand.requirement)
@@ -182,11 +182,8 @@ def propose(
         return one.saved_ms / max(1, one.bytes, limits.slot_bytes), -one.bytes
 
     best = []
-    # Bitmaps are large, and their build fails once a key outgrows them, so they are kept apart.
-    for has_bitmap in (False, True):
-        own = [
-            pair for pair in pending if bool(bits_of(pair[1].requirement.measures)) is has_bitmap
-        ]
+    for kind in sorted({_kind(demand) for _, demand in pending}):
+        own = [pair for pair in pending if _kind(pair[1]) == kind]
         fill = partial(_filled, pending=own, demands=demands, sizes=sizes, limits=limits)
         candidates = dict.fromkeys(_dimension_sets([one for one, _ in own], sizes, limits))
         found = max(filter(is_acceptable, map(fill, candidates)), key=value, default=None)
@@ -199,6 +196,16 @@ def propose(
                 found = widened if is_small and covers(widened.content, found.content) else found
         best.append(found)
     return max(best, key=value, default=None)
+
+
+def _kind(demand: Demand) -> tuple[bool, bool]:
+    """Return whether `demand` has a bitmap and a dictionary. Different kinds are kept apart.
+
+    A bitmap is large, and its build fails once a key outgrows it. A dictionary is missing for a
+    while after each publish.
+    """
+    measures = demand.requirement.measures
+    return bool(bitmaps_in(measures)), bool(with_dictionary(measures))
 
 
 def _likely_filters(
@@ -227,7 +234,9 @@ def _is_as_fast(
     if wider == proposal.content.dimensions or len(wider) > MAX_PARTS // 2:
         return False
     fraction = sizes.fraction(wider)
-    full_ms = sum(one.full_ms * one.row_cost for one in map(_unserved, proposal.helped))
+    full_ms = sum(
+        one.full_ms * one.row_cost for one in map(_unserved, proposal.helped, repeat(sizes))
+    )
     is_fast = full_ms * (fraction - proposal.fraction) < proposal.queries * _MIN_SAVED_MS
     largest = max(proposal.fraction, _MAX_WIDENED_FRACTION)
     return is_fast and fraction <= min(limits.fraction, largest)
@@ -248,10 +257,10 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
     return tuple(map(str, sorted(without_implied([*dimensions]), key=rank)))
 
 
-def _unserved(demand: Demand) -> _Open:
+def _unserved(demand: Demand, sizes: Sizes) -> _Open:
     full_ms = demand.queries * max(0.0, demand.scan_ms - CONSTANT_MS)
     wanted = demand.requirement
-    row_cost = wanted.row_cost + bits_of(wanted.measures) / wanted.bits_per_row
+    row_cost = wanted.row_cost + sizes.bits(wanted.measures) / wanted.bits_per_row
     return _Open(wanted, demand.queries, full_ms, full_ms, row_cost)
 
 
@@ -378,7 +387,7 @@ def _filled(
         requirement, wider = demand.requirement, measures | demand.requirement.measures
         if (
             measures < wider
-            and not bits_of(wider)
+            and not bitmaps_in(wider)
             and len(wider) <= room
             and serves_all(dimensions, requirement.dimensions)
         ):

@@ -22,10 +22,14 @@ from typing import Final
 
 from accel_dask.errors import AccelError
 from accel_dask.model.codec import digest
-from accel_dask.model.datasets.attributes import joins_of
 from accel_dask.model.datasets.dataset import Dataset, Rollup
-from accel_dask.model.datasets.measures.bitmaps import parse_bitmap, with_any_bounds
+from accel_dask.model.datasets.measures.bitmaps import (
+    parse_bitmap,
+    with_any_bounds,
+    with_dictionary,
+)
 from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, is_expression
+from accel_dask.model.dimension_tables import dependencies
 from accel_dask.model.rollup_workload import (
     AUTOMATIC_PREFIX,
     MIN_ROWS,
@@ -50,7 +54,7 @@ from accel_dask.scheduler_plugin.advisor.design import (
     propose,
     total_saved_ms,
 )
-from accel_dask.scheduler_plugin.advisor.sizes import Sizes
+from accel_dask.scheduler_plugin.advisor.sizes import MAX_ESTIMATED_FRACTION, Sizes
 from accel_dask.scheduler_plugin.placement.budget import mib
 
 _SECOND: Final = 1_000_000_000
@@ -58,9 +62,9 @@ MAX_BUILDS: Final = 12
 """The number of rollups that can be created for one dataset in quick succession."""
 BUILD_INTERVAL_NS: Final = 600 * _SECOND
 """After `MAX_BUILDS` is reached, one more rollup can be created per interval of this length."""
-_MAX_ESTIMATED_FRACTION: Final = 0.3
 _MAX_BUILT_FRACTION: Final = 0.35
 _BUILD_MS_PER_ROW: Final = 1e-4
+_DICTIONARY_MS_PER_ROW: Final = 4e-4
 _MIN_BUILD_MS: Final = 1000.0
 """The fixed cost of any change to a dataset's rollups: starting loaders and replacing executors."""
 _MIN_GAIN_MS: Final = 100.0
@@ -125,6 +129,10 @@ class Facts:
     def build_ms(self) -> float:
         """The estimated CPU time for building one rollup."""
         return _MIN_BUILD_MS + self.sizes.rows * _BUILD_MS_PER_ROW
+
+    def dictionary_ms(self, measures: Iterable[str]) -> float:
+        """Estimate the additional CPU time for building the dictionaries of `measures`."""
+        return len(with_dictionary(measures)) * self.sizes.rows * _DICTIONARY_MS_PER_ROW
 
     def content(self, rollup: Rollup) -> RollupRequirement | None:
         """Return the dimensions and measures of `rollup`, or None if the rollup is invalid."""
@@ -191,7 +199,7 @@ class _Choice:
         self._facts = facts
         self._now_ns = ledger.at_ns
         self._barred = set(facts.duplicates).union(*(one.suspects for one in ledger.rejections))
-        """The joins that rollups must not replace. `_rebuilt` adds to them."""
+        """The joins and measures that rollups must not have. `_rebuilt` adds to them."""
         chosen = map(self._measured, map(self._rebuilt, ledger.chosen))
         self.ledger = replace(ledger, chosen=tuple(chosen))
         self._demands = [
@@ -223,19 +231,22 @@ class _Choice:
         """Return `demand` with a current value of `is_too_large`."""
         sizes = self._sizes
         dimensions = sizes.tables.feasible(demand, self._barred).requirement.dimensions
-        is_large = bool(sizes.profiles) and sizes.fraction(dimensions) > _MAX_ESTIMATED_FRACTION
+        is_large = bool(sizes.profiles) and sizes.fraction(dimensions) > MAX_ESTIMATED_FRACTION
         return demand if demand.is_too_large == is_large else replace(demand, is_too_large=is_large)
 
     def drop_barred(self) -> None:
-        """Drop the rollups with attributes of a table that has duplicate keys or keeps changing."""
+        """Drop the rollups that are built from a table with duplicate keys or frequent changes."""
         for one in self.ledger.chosen:
-            if joins := frozenset(map(str, joins_of(one.rollup.dimensions))) & self._barred:
-                until_ns = self._now_ns + _REJECTION_NS
-                why = (
-                    "has duplicate keys" if joins & self._facts.duplicates else "changes too often"
-                )
-                rejection = Rejection(rollup=one.rollup, until_ns=until_ns, suspects=joins)
-                self._drop(one, f"the table of the join {min(joins)} {why}", rejection)
+            tables = dependencies(self._facts.dataset.name, one.rollup)
+            if parts := frozenset(tables) & self._barred:
+                until_ns, first = self._now_ns + _REJECTION_NS, min(parts)
+                because = f"the table of the join {first} changes too often"
+                if duplicates := parts & self._facts.duplicates:
+                    because = f"the table of the join {min(duplicates)} has duplicate keys"
+                elif first in one.rollup.measures:
+                    because = "the dataset changes too often to rebuild its dictionary each time"
+                rejection = Rejection(rollup=one.rollup, until_ns=until_ns, suspects=parts)
+                self._drop(one, because, rejection)
 
     def drop_unusable(self) -> None:
         """Drop the rollups that are not allowed, are invalid, or turned out to be unusable.
@@ -307,7 +318,8 @@ class _Choice:
             self._expected = [expected(d, self._now_ns, 0) for d in self._demands]
         if all(one.is_built for one in self.ledger.chosen):
             for _ in range(_MAX_STEPS):
-                if len(self._new) * self._facts.build_ms >= _MAX_BATCH_MS:
+                batch_ms = sum(self._facts.dictionary_ms(one.measures) for one in self._new)
+                if batch_ms + len(self._new) * self._facts.build_ms >= _MAX_BATCH_MS:
                     break
                 if why_not := self._create_one():
                     return why_not
@@ -396,12 +408,15 @@ class _Choice:
             [*self._declared, *self._available(kept)],
             self._sizes,
             Limits(
-                fraction=_MAX_ESTIMATED_FRACTION,
+                fraction=MAX_ESTIMATED_FRACTION,
                 bytes=budget - sum(one.bytes for one in kept),
                 slot_bytes=budget / MAX_ROLLUPS,
                 spare_bytes=budget / 3,
             ),
-            lambda one: one.saved_ms >= min_ms and self._rollup(one.content) not in taken,
+            lambda one: (
+                one.saved_ms >= min_ms + self._facts.dictionary_ms(one.content.measures)
+                and self._rollup(one.content) not in taken
+            ),
         )
 
     def _min_kept_ms(self) -> float:
@@ -437,17 +452,17 @@ class _Choice:
         self.ledger = replace(self.ledger, demands=valid)
 
     def _rebuilt(self, one: Chosen) -> Chosen:
-        """Note whether a dimension table has changed. Bar its joins if it keeps changing."""
+        """Note whether one of the rollup's tables has changed. Bar it if it keeps changing."""
         versions = self._facts.sizes.tables.versions(one.rollup)
         changed = {name for name, _ in set(versions) - set(one.versions)}
         if not changed or not one.versions:
             return replace(one, versions=versions or one.versions)
-        is_soon = self._now_ns - one.since_ns < _MIN_LIFETIME_BUILDS * self._facts.build_ms * 1e6
+        build_ms = self._facts.build_ms + self._facts.dictionary_ms(one.rollup.measures)
+        is_soon = self._now_ns - one.since_ns < _MIN_LIFETIME_BUILDS * build_ms * 1e6
         rebuilds = one.rebuilds + 1 if is_soon else 0
         if rebuilds > _MAX_REBUILDS:
-            self._barred.update(
-                str(j) for j in joins_of(one.rollup.dimensions) if j.table in changed
-            )
+            tables = dependencies(self._facts.dataset.name, one.rollup)
+            self._barred.update(part for part, table in tables.items() if table in changed)
         return replace(
             one, versions=versions, rebuilds=rebuilds, since_ns=self._now_ns, is_built=False
         )
@@ -510,7 +525,7 @@ class _Choice:
     def _is_plain(self, measure: str) -> bool:
         """Return whether `measure` aggregates a column, as opposed to an expression."""
         argument = (
-            bitmap[0] if (bitmap := parse_bitmap(measure)) else measure.partition("(")[2][:-1]
+            bitmap.argument if (bitmap := parse_bitmap(measure)) else measure.partition("(")[2][:-1]
         )
         return argument.strip('"') in self._plain_arguments
 

@@ -17,7 +17,7 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
-from accel_dask.model.datasets.measures.bitmaps import bits_of, parse_bitmap
+from accel_dask.model.datasets.measures.bitmaps import Bitmap, bitmaps_in, dictionary_size
 from accel_dask.model.datasets.outliers import Span, typical_times
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
 from accel_dask.model.datasets.snapshot import Column
@@ -29,6 +29,8 @@ from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, dime
 from accel_dask.scheduler_plugin.advisor.expressions import guessed_values, inputs_of
 from accel_dask.sql.types import Type
 
+MAX_ESTIMATED_FRACTION: Final = 0.3
+"""The most rows that a new automatic rollup can have, as a fraction of the dataset's rows."""
 _SAMPLED_SHARDS: Final = 16
 _FILE_BYTES: Final = 64 * 1024
 """The approximate size of a rollup file without rows."""
@@ -149,15 +151,13 @@ class Sizes:
         """Replace each expression that is not in `kept` with its columns, if they have few values.
 
         The columns make a rollup hardly larger, and serve more queries. A bitmap is replaced with
-        its columns too, if they have few values or if it would be nearly empty.
+        its columns too, unless it is the better way to count them.
         """
         dimensions, measures = requirement.dimensions, requirement.measures
-        for measure in measures if bits_of(measures) else ():
-            if bitmap := parse_bitmap(measure):
-                columns = frozenset(map(Dimension, inputs_of(bitmap[0])))
-                few = max(_FEW_VALUES, len(bitmap[1]) / _SPARSE_BITS)
-                if all(math.prod(map(shard.values, columns)) <= few for shard in self.profiles):
-                    dimensions, measures = dimensions | columns, measures - {measure}
+        for measure, bitmap in bitmaps_in(measures).items():
+            columns = frozenset(map(Dimension, inputs_of(bitmap.argument)))
+            if not self._prefers(bitmap, columns, dimensions):
+                dimensions, measures = dimensions | columns, measures - {measure}
         scalars = {c.name for c in self.columns if is_dimension_type(c.type)} - self.times
         for one in requirement.dimensions - kept:
             if one.expression and (names := inputs_of(one.expression)) <= scalars:
@@ -168,6 +168,30 @@ class Sizes:
                 ):
                     dimensions = dimensions - {one} | columns
         return replace(requirement, dimensions=dimensions, measures=measures)
+
+    def _prefers(
+        self, bitmap: Bitmap, columns: frozenset[Dimension], others: frozenset[Dimension]
+    ) -> bool:
+        """Return whether `bitmap` is better than its `columns` as dimensions beside `others`."""
+        if not bitmap.values:
+            # A dictionary is the last resort, because each publish invalidates it.
+            is_needed = self.fraction(others | columns) > MAX_ESTIMATED_FRACTION
+            return is_needed and self.tables.own is not None
+        few = max(_FEW_VALUES, len(bitmap.values) / _SPARSE_BITS)
+        return any(math.prod(map(shard.values, columns)) > few for shard in self.profiles)
+
+    def bits(self, measures: frozenset[str]) -> int:
+        """Estimate the total length of the bitmaps among `measures`."""
+        bitmaps = bitmaps_in(measures).values()
+        return sum(len(one.values) or self._dictionary_size(one.argument) for one in bitmaps)
+
+    def _dictionary_size(self, argument: str) -> int:
+        shard = max(self.profiles, key=lambda one: one.rows, default=None)
+        if shard is None:
+            return self.rows
+        return dictionary_size(
+            shard.values(Dimension("", expression=argument)), shard.rows, self.rows
+        )
 
     def fraction(self, dimensions: frozenset[Dimension]) -> float:
         """Estimate the row count of a rollup with `dimensions`, as a fraction of the dataset's."""
@@ -185,7 +209,7 @@ class Sizes:
     def bytes(self, fraction: float, dimensions: int, measures: frozenset[str]) -> int:
         """Estimate the size of one copy of a rollup from its row fraction and its columns."""
         width = _DIMENSION_BYTES * dimensions + _MEASURE_BYTES * len(measures)
-        width += bits_of(measures) // 8
+        width += self.bits(measures) // 8
         return round(fraction * self.rows * width) + _FILE_BYTES * self.shards
 
     def _corrected(self, dimensions: frozenset[Dimension]) -> float:

@@ -11,8 +11,10 @@ from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import digest
 from accel_dask.model.commit import Commit, Delete, Put
+from accel_dask.model.datasets.attributes import MAX_SHARDS
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.datasets.measures.bitmaps import with_dictionary
 from accel_dask.model.datasets.rollup import resolve_rollups, rollup_key, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.dimension_tables import with_tables
@@ -36,6 +38,10 @@ _BATCH_SECONDS: Final = 30.0
 Each batch of files requires new executors, so batching reduces the number of restarts.
 """
 _NEEDED: Final = "its memory is needed for shards; raise memory_bytes_per_host"
+_TOO_MANY_SHARDS: Final = (
+    f"a bitmap without bounds needs a dataset with at most {MAX_SHARDS} shards; "
+    "raise shard_target_bytes"
+)
 _UNFIT: Final = "it does not fit the dataset's columns"
 
 
@@ -117,7 +123,8 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
     The rollups have no files yet.
     """
     names: set[str] = set()
-    excess = excess_rollups(view, dataset.tenant)
+    excess, serving = excess_rollups(view, dataset.tenant), view.serving_epoch(epoch.dataset_id)
+    is_serving = serving is not None and serving.number == epoch.number
     for number, rollup in enumerate(dataset.all_rollups):
         if folded(rollup.name) in names:
             continue
@@ -127,8 +134,12 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
         )
         if reason := excess.get((dataset.name, number)):
             yield _excluded(stored, MissingCause.TOO_MANY_FILES, reason)
+        elif (has_dictionary := with_dictionary(rollup.measures)) and not is_serving:
+            continue  # All of its files must be rebuilt, which would delay the publish.
+        elif has_dictionary and len(epoch.shards) > MAX_SHARDS:
+            yield _excluded(stored, MissingCause.INVALID, _TOO_MANY_SHARDS)
         else:
-            joined = with_tables(view, dataset.tenant, rollup)
+            joined = with_tables(view, epoch.dataset_id, rollup)
             yield _resolved(epoch.dataset_id, stored, joined, epoch.columns)
 
 

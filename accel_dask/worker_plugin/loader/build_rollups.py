@@ -3,26 +3,35 @@
 # ruff: noqa: S608 - SQL is built from quoted names
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import duckdb
 
 from accel_dask.errors import ValidationFailed
 from accel_dask.model.datasets.attributes import joins_of, not_unique, with_attributes
+from accel_dask.model.datasets.dataset import DimensionTable
 from accel_dask.model.datasets.measures.bitmaps import BITMAP
 from accel_dask.model.datasets.measures.measure import SKETCH, Measure
-from accel_dask.model.datasets.rollup import RollupTable
+from accel_dask.model.datasets.rollup import RollupTable, rollup_key
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted
-from accel_dask.model.serving.ticket import shard_relation
+from accel_dask.model.serving.rollups import rollup_shard_id
+from accel_dask.model.serving.ticket import shard_database, shard_relation
 from accel_dask.worker_plugin.loader.validate import column_definition
 
 
 def build_joined_rollup(
-    connection: duckdb.DuckDBPyConnection, table: RollupTable, base: ShardId
+    connection: duckdb.DuckDBPyConnection,
+    table: RollupTable,
+    base: ShardId,
+    stored: ShardId | None = None,
 ) -> None:
-    """Create the rollup's table from the shard `base` and the rollup's dimension tables.
+    """Create the rollup's table from the shard `base` and from `table.tables`.
 
     All their shards must be attached. Afterward, `main.data` is a view of the rows of `base`.
+    `stored` is the rollup's `dictionary_file`, if that is already built and attached.
 
     Raises:
         ValidationFailed: If a key of a dimension table is not unique, or `build_rollup` fails.
@@ -41,9 +50,61 @@ def build_joined_rollup(
                 "the duplicates, or use the foreign key as a dimension instead."
             )
     source = with_attributes(names, relations)(rows) if relations else rows
+    for measure in (measure for measure, _ in table.measures if measure.dictionary):
+        own, name = _own_table(table, base), quoted(measure.dictionary)
+        if stored:
+            name = f"{quoted(shard_database(stored))}.main.{name}"
+        else:
+            name = f"{'main' if base == own.shards[-1] else 'temp'}.{name}"
+            with _evaluating(table):
+                _create_dictionary(connection, name, measure, relations[own.name])
+        source = _with_positions(connection, source, measure, name)
     connection.execute(f"CREATE VIEW main.data AS FROM {source}")
     build_rollup(connection, table)
     connection.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {rows}")
+
+
+def dictionary_file(table: RollupTable, base: ShardId) -> ShardId | None:
+    """Return the file that stores the dictionaries of the rollup of `base`, if it has any.
+
+    It is the file of the last shard, which a host builds first. The other files are the same
+    whether they take the dictionaries from there or read the whole dataset again.
+    """
+    if not any(measure.dictionary for measure, _ in table.measures):
+        return None
+    return rollup_shard_id(_own_table(table, base).shards[-1], rollup_key(table))
+
+
+def _own_table(table: RollupTable, base: ShardId) -> DimensionTable:
+    return next(one for one in table.tables if base in one.shards)
+
+
+def _create_dictionary(
+    connection: duckdb.DuckDBPyConnection, name: str, measure: Measure, rows: str
+) -> None:
+    kind = "TEMPORARY TABLE" if name.startswith("temp.") else "TABLE"
+    connection.execute(
+        f"CREATE OR REPLACE {kind} {name} AS "
+        "SELECT value, row_number() OVER (ORDER BY value) - 1 AS position "
+        f"FROM (SELECT DISTINCT {measure.argument_sql} AS value FROM {rows}) "
+        "WHERE value IS NOT NULL"
+    )
+
+
+def _with_positions(
+    connection: duckdb.DuckDBPyConnection, source: str, measure: Measure, dictionary: str
+) -> str:
+    """Return `source` with the column `Measure.dictionary`, and set the variable of that name."""
+    name = quoted(measure.dictionary)
+    connection.execute(
+        f"SET VARIABLE {name} = (SELECT coalesce(max(position), 0) FROM {dictionary})"
+    )
+    return (
+        f'(SELECT "rollup:1"."rollup:position" AS {name}, "rollup:0".* '
+        f'FROM {source} AS "rollup:0" '
+        f'LEFT JOIN {dictionary} AS "rollup:1"("rollup:value", "rollup:position") '
+        f'ON ({measure.argument_sql}) = "rollup:1"."rollup:value")'
+    )
 
 
 def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> None:
@@ -64,8 +125,15 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
     numbers = ", ".join(str(number + 1) for number in range(len(table.dimensions)))
     order = f" ORDER BY {numbers}" if numbers else ""
     connection.execute(f"CREATE OR REPLACE TABLE main.{name} ({declared})")
-    try:
+    with _evaluating(table):
         connection.execute(f"INSERT INTO main.{name} {table.select('main.data')}{order}")
+
+
+@contextmanager
+def _evaluating(table: RollupTable) -> Iterator[None]:
+    """Report an error of one of the rollup's expressions as `ValidationFailed`."""
+    try:
+        yield
     except (duckdb.DataError, duckdb.InvalidInputException) as error:
         # DuckDB's message is left out, because it contains values from the rows.
         raise ValidationFailed(
@@ -138,6 +206,8 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
 
 def _value(measure: Measure) -> str:
     """Return the SQL that computes a measure's overall total from the shard's rows."""
+    if measure.dictionary:
+        return f"nullif(count(DISTINCT {measure.argument_sql}), 0)"
     if measure.function == BITMAP:
         return f"bit_count({measure.group_sql})"
     return f"{SKETCH}({measure.argument_sql})" if measure.function == SKETCH else measure.group_sql

@@ -26,7 +26,11 @@ from accel_dask.model.names import quoted, quoted_text
 from accel_dask.model.serving.ticket import shard_database
 from accel_dask.object_stores.objects import ProgressCallback
 from accel_dask.system.ownership import make_own_directory
-from accel_dask.worker_plugin.loader.build_rollups import build_joined_rollup, check_rollup
+from accel_dask.worker_plugin.loader.build_rollups import (
+    build_joined_rollup,
+    check_rollup,
+    dictionary_file,
+)
 from accel_dask.worker_plugin.loader.build_shard import (
     SMALL_BLOCK_BYTES,
     build,
@@ -120,12 +124,15 @@ def _build(
     with new_database(order, file, spill, _BLOCK_BYTES) as database:
         shards = ShardDir(Path(order.shard_dir))
         files = {shard: shards.shard_file(shard) for one in table.tables for shard in one.shards}
+        stored = dictionary_file(table, task.shard_id)
+        if stored and shards.shard_file(stored).exists() and stored != wanted.shard_id:
+            files[stored] = shards.shard_file(stored)
         for shard, path in (files | {task.shard_id: base}).items():
             if not path.exists():
                 raise ShardDamaged(f"The file of shard {shard} is missing.")
             name = quoted(shard_database(shard))
             database.execute(f"ATTACH {quoted_text(str(path))} AS {name} (READ_ONLY)")
-        build_joined_rollup(database, table, task.shard_id)
+        build_joined_rollup(database, table, task.shard_id, stored if stored in files else None)
         rows = check_rollup(database, task.shard_id, table)
         # Executors test every file that they attach by reading `data`.
         database.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {quoted(table.table)}")

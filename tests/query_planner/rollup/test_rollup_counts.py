@@ -24,7 +24,8 @@ SELECT TIMESTAMP '2025-03-01' + to_seconds(i * 15) AS ts, i % 2 AS site, i % 5 A
     CASE WHEN i % 7 > 0 THEN (hash(i % 13) % 1000003)::INTEGER - 400000 END AS ms,
     (ms / 7)::DECIMAL(9, 2) AS price, ms::BIGINT * 9999999999937 AS big, ms / 7 AS ratio,
     (ms * 1234567891.234)::DECIMAL(18, 3) AS wide, DATE '2020-01-01' + ms // 999 AS due,
-    'page ' || ms AS url
+    'page ' || ms AS url, ['a', 'A', 'a '][1 + visitor % 3] || visitor // 3 AS login,
+    md5(login)::UUID AS device, hash(visitor) AS cookie, NULL::VARCHAR AS coupon
 FROM range(40000) t(i)
 """
 VALUES = "ms, price, big, ratio, wide, due, url"
@@ -35,6 +36,9 @@ ROLLUPS = (
     f"counts: date_trunc('hour', ts), {VALUES}; count(*)",
     f"sites: site, {VALUES}; sum(clicks)",
     f"weights: date_trunc('day', ts), {WEIGHT}; sum(visitor)",
+    "logins: date_trunc('day', ts), site; "
+    + ", ".join(f"bitstring_agg({x})" for x in ("login", "device", "cookie", "lower(login)")),
+    "rare: site; bitstring_agg(coupon), bitstring_agg(CASE WHEN clicks = 1 THEN login END)",
 )
 
 
@@ -70,6 +74,17 @@ visitors | select count(distinct case when ts > '2025-03-03 10:00' then visitor 
 visitors | select s, count(distinct visitor) from (values (0), (7)) t(s) left join visits on site = s group by 1 order by 1
 sites | select median(s::int), quantile_disc(s::int, 0.00001) a, median(ms) from (values (0), (-7)) t(s) left join visits on site = s
 weights | select sum(case when ts > '2025-03-04 10:00' then visitor * {WEIGHT} end) a from visits
+logins | select count(distinct login), count(distinct lower(login)), count(distinct device), count(distinct cookie), count(*) from visits
+logins | select ts::date d, site, count(distinct V.Login) from visits v group by cube (1, 2) order by all
+logins | select count(distinct login) from visits where ts >= '2025-03-03' and ts < '2025-03-07'
+logins | select count(distinct device) from visits where ts >= '2025-03-07'
+logins | select count(distinct login) filter (where site = 1) a, count(distinct case when site = 0 then cookie end) b from visits
+logins | select count(distinct login) from visits where site > 9
+logins | select s, count(distinct login) from (values (0), (0), (7)) t(s) left join visits on site = s group by 1 order by 1
+rare | select site, count(distinct coupon) a, count(distinct login) filter (where clicks = 1) b from visits group by 1 order by 1
+ | select count(distinct login) from visits where ts > '2025-03-02 10:17'
+ | select count(distinct login collate nocase) a from visits
+ | select count(distinct login) from visits where clicks = 2
  | select count(distinct visitor % 5000) from visits
  | select count(distinct case when site = 0 then visitor else 7777 end) from visits
  | select count(distinct visitor) filter (where clicks = 1) from visits
@@ -213,7 +228,9 @@ def test_floating_point_dimension_keeps_the_sign_of_zero() -> None:
 @pytest.mark.parametrize(
     ("measure", "kind", "error"),
     [
-        ("bitstring_agg(x)", "INTEGER", ConfigError),
+        ("bitstring_agg(x)", "DOUBLE", SchemaUnsupported),
+        ("bitstring_agg(x)", "INTERVAL", SchemaUnsupported),
+        ("bitstring_agg(x, 9)", "INTEGER", ConfigError),
         ("bitstring_agg(x, 9, 1)", "INTEGER", ConfigError),
         ("bitstring_agg(x, 0, 9999999999)", "BIGINT", ConfigError),
         ("bitstring_agg(x, 0, 9)", "DECIMAL(4,1)", SchemaUnsupported),

@@ -26,7 +26,7 @@ from accel_dask.model.datasets.measures.syntax import (
     sql_of,
 )
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.names import quoted
+from accel_dask.model.names import quoted, quoted_text
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.types import (
@@ -75,7 +75,7 @@ class Measure:
     function: str
     argument: Expression | None = field(default=None, compare=False)
     values: range = field(default=range(0), compare=False)
-    """The values for which a bitmap has a bit. The range is empty for any other measure."""
+    """The integers for which a bitmap with bounds has a bit. Empty for any other measure."""
     key: str = field(init=False)
 
     def __post_init__(self) -> None:
@@ -90,6 +90,16 @@ class Measure:
     def bounds_sql(self) -> str:
         """The further arguments of a bitmap, each after a comma, or an empty string."""
         return f", {self.values[0]}, {self.values[-1]}" if self.values else ""
+
+    @property
+    def dictionary(self) -> str:
+        """The name of the dictionary of a bitmap without bounds, or an empty string.
+
+        While a rollup is built, a column of that name has the position of each row's value in the
+        dictionary, and a variable of that name has the last position.
+        """
+        has_one = self.function == BITMAP and not self.values
+        return self.column.name.replace(BITMAP, "dictionary", 1) if has_one else ""
 
     @property
     def _argument_text(self) -> str:
@@ -139,6 +149,8 @@ class Measure:
             rest = f"CAST(hash({value}) >> {_REGISTER_BITS} AS BIGINT)"
             bits = f"({rest} | {2 ** (64 - _REGISTER_BITS)})"
             return f"arg_max({value}, xor({bits}, {bits} - 1))"
+        if name := self.dictionary:
+            return f"{BITMAP}({quoted(name)}, 0, getvariable({quoted_text(name)}))"
         if self.function == BITMAP:
             return f"{BITMAP}(CAST({value} AS BIGINT){self.bounds_sql})"
         if self.function != MEAN:
@@ -228,19 +240,22 @@ def exact_form(measure: Measure) -> Measure | None:
     return Measure(function, value) if is_converted and cannot_overflow else None
 
 
-def bitmap_measures(argument: Expression, values: range = range(0)) -> tuple[Measure, Measure]:
+def bitmap_measures(argument: Expression, values: range) -> tuple[Measure, ...]:
     """Return the measures for `count(DISTINCT argument)`: a bitmap of `values`, and the minimum.
 
     A query reads partial time buckets from the dataset's rows, and a bitmap for each of these rows
-    would be too large. Such a row contributes its value as its minimum instead.
+    would be too large. Such a row contributes its value as its minimum instead. If `values` is
+    empty, the only measure is a bitmap with a dictionary, which cannot include such rows.
 
     Raises:
-        UnsupportedExpression: If the argument is not a whole number.
+        UnsupportedExpression: If the bitmap does not support the argument's type.
     """
-    kind = argument.type
-    if not kind.is_whole:
+    kind, bitmap = argument.type, Measure(BITMAP, argument, values)
+    if not is_scalar(kind) or kind.name in FLOATS:
         raise UnsupportedExpression(f"{BITMAP} is not supported for the type {kind.abbreviated}")
-    return Measure(BITMAP, argument, values), Measure("min", argument)
+    if values and not kind.is_whole:
+        raise UnsupportedExpression(f"{BITMAP} takes no bounds for the type {kind.abbreviated}")
+    return (bitmap, Measure("min", argument)) if values else (bitmap,)
 
 
 def measure_of(template: str, argument: Expression) -> Measure:
