@@ -42,11 +42,18 @@ from accel_dask.model.datasets.measures.syntax import (
     pieces_of,
 )
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.query_planner.rollup.polynomials import Term, is_joined, own_product, terms_of
+from accel_dask.query_planner.rollup.polynomials import (
+    Scaled,
+    Term,
+    is_mixed,
+    own_product,
+    scaled,
+    terms_of,
+)
 from accel_dask.sql import compose
 from accel_dask.sql.compose import Sql, String, concatenated, identifier, joined
 from accel_dask.sql.functions.records import Function
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import DOUBLE, Type
 
 _ZERO, _ONE = (typed(number(digit), lambda column: column) for digit in "01")
 _COUNTS: Final = (
@@ -208,9 +215,26 @@ class AggregateRewrite:
                 if function == "count":
                     return _unless_null(value, part)
                 return Sql("CAST({} * {} AS {})", part, value, kind)
-        if function in {"sum", "count"} and {*map(is_joined, node.columns)} == {False, True}:
-            return self._of_terms(function, terms_of(node), kind)
-        raise UnsupportedExpression("it is not a measure of the rollup")
+        if function not in {"sum", "count"} or not is_mixed(node):
+            raise UnsupportedExpression("it is not a measure of the rollup")
+        if node.type == DOUBLE:
+            return self._of_scaled(function, scaled(node))
+        return self._of_terms(function, terms_of(node), kind)
+
+    def _of_scaled(self, function: str, product: Scaled) -> str:
+        """Return SQL for the count or sum of a floating-point product over one group's rows."""
+        scale: str = "CAST(1 AS DOUBLE)"
+        for operator, factor in product.fixed:
+            scale = Sql("({} {} {})", scale, operator, self._fixed(factor))
+        total = self._partial(Measure(function, cast(product.own, DOUBLE)))
+        if function == "count":
+            return _unless_null(scale, total)
+        if product.has_finite_scale:
+            return Sql("({} * {})", scale, total)
+        # With an infinite scale, the sum is NaN unless all values have one sign and none is zero.
+        low, high = (self._partial(Measure(name, product.own)) for name in ("min", "max"))
+        template = "CASE WHEN isinf({0}) THEN {0} * {2} + {0} * {3} ELSE {0} * {1} END"
+        return Sql(template, scale, total, low, high)
 
     def _of_terms(self, function: str, terms: Sequence[Term], kind: Type) -> str:
         """Return SQL for the count or sum of a sum of `terms` over the rows of one group."""

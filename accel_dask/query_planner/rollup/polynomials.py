@@ -1,20 +1,30 @@
-"""Expands exact arithmetic on a dataset's columns and joined columns into a sum of products.
+"""Separates a dataset's columns from joined columns in the argument of a sum.
 
 A joined column has one value for all rows of a group. `sum(price - products.cost * quantity)` is
 therefore `sum(price) - products.cost * sum(quantity)`, if both sums cover only the rows in which
 neither `price` nor `quantity` is NULL.
+
+Floating-point numbers are only regrouped within a product. That adds no more rounding error than
+summing in another order does, whereas a difference of two large sums could lose all its digits.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import reduce
+from itertools import chain
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.measures.expressions import cast, typed
-from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, filtered
-from accel_dask.sql.types import BIGINT, MAX_DIGITS, decimal
+from accel_dask.model.datasets.measures.syntax import (
+    Expression,
+    UnsupportedExpression,
+    cast_to,
+    filtered,
+    number,
+)
+from accel_dask.sql.types import BIGINT, DOUBLE, MAX_DIGITS, decimal
 
 _MAX_TERMS: Final = 8
 _MAX_DIGITS: Final = 32
@@ -29,6 +39,21 @@ class Term(NamedTuple):
     """The factors that use none of the dataset's columns."""
     own: tuple[Expression, ...]
     """The factors that use only the dataset's columns."""
+
+
+class Scaled(NamedTuple):
+    """A floating-point product that is `own`, multiplied or divided by each of `fixed`."""
+
+    own: Expression
+    fixed: Sequence[tuple[str, Expression]]
+    """The operator and the value of each factor that uses none of the dataset's columns."""
+
+    @property
+    def has_finite_scale(self) -> bool:
+        """Whether the product of the `fixed` factors is known to be finite."""
+        divisors = (one for operator, one in self.fixed if operator == "/")
+        is_exact = all(one.type.is_exact for _, one in self.fixed)
+        return is_exact and all(one.operator == "NUMBER" and float(one.value) for one in divisors)
 
 
 def is_joined(column: Expression) -> bool:
@@ -67,6 +92,43 @@ def terms_of(node: Expression) -> list[Term]:
     if terms[1:] and any(_digits_of(term, node) > _MAX_DIGITS for term in terms):
         raise UnsupportedExpression("its terms might overflow before they cancel")
     return terms
+
+
+def scaled(node: Expression) -> Scaled:
+    """Regroup the typed expression `node`, which is a DOUBLE and has both kinds of columns.
+
+    Raises:
+        UnsupportedExpression: If it is not a product or a quotient.
+    """
+    own, fixed = list[tuple[str, Expression]](), list[tuple[str, Expression]]()
+    for factor in _factors(node):
+        (fixed if all(map(is_joined, factor[1].columns)) else own).append(factor)
+    (operator, first), *others = sorted(own, key=lambda factor: (factor[0], factor[1].key))
+    if operator == "/":
+        first, others = cast(typed(number("1"), lambda column: column), DOUBLE), own
+    product = reduce(
+        lambda left, right: Expression(right[0], (cast_to(left, DOUBLE), right[1])), others, first
+    )
+    return Scaled(typed(product, lambda column: column), fixed)
+
+
+def _factors(node: Expression) -> Iterator[tuple[str, Expression]]:
+    """Yield each factor of `node` that has only one kind of columns, with its operator."""
+    is_precise = node.type.is_exact or node.type == DOUBLE
+    is_converted = node.operator == "CAST" and (node.type == DOUBLE or _unwidened(node) is not node)
+    if not is_mixed(node) and node.type.is_number:
+        yield "*", node
+    elif is_converted or (is_precise and node.operator == "*"):
+        yield from chain.from_iterable(map(_factors, node.operands))
+    elif is_precise and node.operator == "/" and not is_mixed(node.operands[1]):
+        yield from (*_factors(node.operands[0]), ("/", node.operands[1]))
+    else:
+        raise UnsupportedExpression("only a product of floating-point numbers can be regrouped")
+
+
+def is_mixed(node: Expression) -> bool:
+    """Return whether `node` has both columns of the dataset and joined columns."""
+    return len({*map(is_joined, node.columns)}) == 2
 
 
 def own_product(

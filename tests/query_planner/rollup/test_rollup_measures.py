@@ -7,6 +7,7 @@ import datetime as dt
 import os
 import random
 from collections.abc import Iterator, Sequence
+from functools import reduce
 
 import duckdb
 import pytest
@@ -115,6 +116,7 @@ select store, count(distinct status), approx_count_distinct(status), stddev(weig
 select region, sum(price * rate), avg(rate * qty), sum(rate), stddev(weight), var_pop(rate) from sales left join stores using (store) group by 1 order by 1
 select sum(case when region like 'r1%' then price * (1 - discount) else 0 end) / sum(price * (1 - discount)) as share from sales s, stores t where s.store = t.store
 select sum(discount), min(discount), count(*) from sales
+select sum(weight * rate), avg(rate * qty / 100) from sales join stores using (store)
 select region, sum(price - rate), avg(rate - qty), count(price + rate) from stores left join sales on sales.store = stores.store + 3 group by 1 order by 1
 select STATUS from sales group by Status order by SUM(price * (1 - discount)) desc, stddev(weight) limit 3
 select sum(price * (1 - discount)) as "Price" from sales group by store, web having count_if(weight > 2) > 3 order by 1 desc
@@ -143,7 +145,7 @@ select sum(price * (1 - discount)::int) from sales
 select sum(price - rate * qty) from sales join stores using (store)
 select sum(weight - rate) from sales join stores using (store)
 select sum((price - rate)::int) from sales join stores using (store)
-select sum(weight * rate) from sales join stores using (store)
+select sum(weight / rate) from sales join stores using (store)
 select sum(discount) from sales where web
 select approx_count_distinct(qty) from sales
 select sum(price::decimal(12, 1)), avg(price::decimal(12, 1)) from sales
@@ -330,6 +332,34 @@ def test_arithmetic_on_joined_columns_reads_the_rollup_that_it_requires(
     # A further dimension must not change which measures are needed.
     dimensions = rng.choice(["store, web", "store, web, qty"])
     world = world_with(plain, [f"r: {dimensions}; {', '.join(measures)}"], rng.choice([1, 3]))
+    with world.sharded:
+        assert check(world, sql), world.plan(sql).rollups
+
+
+def random_product(rng: random.Random) -> str:
+    """Return a floating-point product whose factors can be NULL, zero, negative or infinite."""
+    own = ["weight", "qty", "price", "odd", "(qty - 3)", "(-far)", "(weight * 0)", "qty::double"]
+    fixed = ["rate", "rate::double", "(1 / rate)", "(rate - 1)", "(-1 / rate)", "rate::float"]
+    factors = [rng.choice(own), rng.choice(fixed), *rng.sample([*own, *fixed, "100", "0"], 2)]
+    del factors[rng.randint(2, 4) :]
+    rng.shuffle(factors)
+    return reduce(lambda left, right: f"{left} {rng.choice('**/')} {right}", factors)
+
+
+@pytest.mark.parametrize("seed", range(2 * WORLDS))
+def test_floating_point_products_read_the_rollup_that_they_require(
+    plain: duckdb.DuckDBPyConnection, worlds: list[SpreadWorld], seed: int
+) -> None:
+    rng = random.Random(seed)
+    values = (random_product(rng) for _ in range(99))
+    served = (one for one in values if measures_of_sales(worlds[0], JOINED_SUM.format(one)))
+    calls = [f"sum({x}) s{n}, count({x}) c{n}" for n, x in zip(range(5), served, strict=False)]
+    sql = (
+        f"select sales.store, rate, web, {', '.join(calls)} from sales left join stores "
+        "on sales.store = stores.store group by all order by 1, 2, 3"
+    )
+    rollup = f"r: store, web; {', '.join(measures_of_sales(worlds[0], sql))}"
+    world = world_with(plain, [rollup], rng.choice([1, 3]))
     with world.sharded:
         assert check(world, sql), world.plan(sql).rollups
 
