@@ -194,7 +194,10 @@ def _of_dataset(dataset: Dataset, demands: Sequence[Demand], sizes: Sizes) -> It
             content = content_of(dataset.dataset_id, sizes.tables.added_to(rollup), sizes.columns)
             available.append(Available(content, sizes.fraction(content.dimensions)))
     kept = frozenset[Dimension]().union(*(one.content.dimensions for one in available))
-    demands = [replace(d, requirement=sizes.generalized(d.requirement, kept)) for d in demands]
+    demands = [
+        replace(one, requirement=sizes.generalized(sizes.with_best_counts(one.requirement), kept))
+        for one in demands
+    ]
     taken = {folded(rollup.name) for rollup in dataset.all_rollups}
     limits = Limits(fraction=_MAX_FRACTION, bytes=math.inf, slot_bytes=sizes.rows)
     for _ in range(MAX_ROLLUPS - len(dataset.rollups)):

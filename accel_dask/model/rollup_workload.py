@@ -11,20 +11,23 @@ status.
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
 from accel_dask.model.datasets import time_grains
 from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.dataset import Rollup
-from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW
+from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW, bitmaps_in
+from accel_dask.model.datasets.measures.syntax import NULL, parse_expression
 from accel_dask.model.datasets.rollup import Dimension, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 
 AUTOMATIC_PREFIX: Final = "auto_"
 """The beginning of the name of every automatic rollup."""
+MAX_ESTIMATED_FRACTION: Final = 0.3
+"""The most rows that a new automatic rollup can have, as a fraction of the dataset's rows."""
 MIN_ROWS: Final = 100_000
 """A dataset with fewer rows gets no automatic rollups, because scanning it is already cheap."""
 
@@ -101,9 +104,34 @@ def merged(
     for other in second - first:
         own = by_column.setdefault(other.column, other)
         day = "" if own.column in dates else "day"
-        finer = (Dimension(own.column, grain) for grain in (own.grain, other.grain, day, ""))
+        finer = (replace(own, grain=grain) for grain in (own.grain, other.grain, day, ""))
         by_column[own.column] = next(d for d in finer if serves(d, own) and serves(d, other))
     return frozenset(by_column.values())
+
+
+@lru_cache(maxsize=4096)
+def dimensions_for(argument: str) -> frozenset[Dimension]:
+    """Return the dimensions from which the distinct values of the SQL `argument` can be counted.
+
+    A condition is kept apart from its value, because a query can also write it in FILTER.
+    """
+    node = parse_expression(argument)
+    parts = (
+        node.operands[:2] if node.operator == "CASE" and node.operands[2:] == (NULL,) else [node]
+    )
+    return frozenset(Dimension.of(part) for part in parts if part.columns)
+
+
+def without_bitmap(requirement: RollupRequirement, measure: str) -> RollupRequirement:
+    """Return `requirement` with dimensions in place of its bitmap `measure`."""
+    counted = dimensions_for(bitmaps_in(requirement.measures)[measure].argument)
+    measures = requirement.measures - {measure}
+    return replace(
+        requirement,
+        dimensions=merged(requirement.dimensions, counted, ()),
+        measures=measures,
+        bits_per_row=requirement.bits_per_row if bitmaps_in(measures) else BITS_PER_ROW,
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -140,17 +140,6 @@ def calls_and_columns(part: exp.Expr, skipped: Container[int] = ()) -> list[exp.
     return found
 
 
-def possible_keys(select: exp.Select) -> list[exp.Column]:
-    """Return the columns that HAVING might add to the keys of GROUP BY ALL.
-
-    DuckDB groups by each column that is in neither an aggregate nor a key. The groups therefore
-    change if such a column is replaced with an expression, or if its values are truncated.
-    """
-    group, having = select.args.get("group"), select.args.get("having")
-    found = calls_and_columns(having) if having and group and group.args.get("all") else ()
-    return [node for node in found if isinstance(node, exp.Column)]
-
-
 def returns_rows(node: exp.Expr) -> bool:
     """Return whether `node` is a call that can return any number of rows, such as `unnest`."""
     row = FUNCTIONS.get(called(node))

@@ -89,6 +89,16 @@ SCHEMAS: Final = {
     "strings": Schema(
         types={"customer_id": "VARCHAR"}, values={"customer_id": "md5(customer_id::VARCHAR)::UUID"}
     ),
+    "json": Schema(
+        names={"channel": "properties"},
+        values={"channel": "json_object('via', channel, 'state', status, 'market', country)"},
+        types={"channel": "JSON"},
+        spellings={
+            r"\bchannel\b": "(channel->>'via')",
+            r"\bstatus\b": "(channel->>'state')",
+            r"\bcountry\b": "(channel->>'market')",
+        },
+    ),
     "unix": Schema(
         types={"ts": "BIGINT"},
         values={"ts": "epoch_ms(ts) + order_id % 1000"},

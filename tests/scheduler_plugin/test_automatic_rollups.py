@@ -615,3 +615,43 @@ def test_a_dataset_that_keeps_changing_loses_only_its_dictionary() -> None:
     site.run([distinct, *TILES], steps=5)
     assert not site.serving(distinct)
     assert all(site.serving(tile) for tile in TILES)
+
+
+def test_a_field_gets_a_dictionary_once_it_is_known_to_have_many_values() -> None:
+    site, field = Site(), "json_extract_string(payload, '$.user')"
+    site.facts = replace(site.facts, sizes=local_sizes())
+    distinct = requirement(DAY, f"bitstring_agg({field})")
+    site.run([distinct], steps=3)
+    assert [one.dimensions for one in site.rollups] == [(DAY, field)]
+    missing = {site.rollups[0].name: MissingCause.NOT_SMALLER}
+    site.facts = replace(site.facts, built={}, missing=missing, distinct={field: 500_000})
+    site.run([distinct])
+    site.facts = replace(site.facts, distinct={})
+    site.run([distinct], steps=5)
+    assert site.serving(distinct)
+
+
+def test_tiles_with_different_expressions_share_a_rollup() -> None:
+    site = Site()
+    tiles = [requirement(f"{DAY}, price > {limit}") for limit in range(4)]
+    site.run(tiles, steps=5)
+    assert all(site.serving(tile) for tile in tiles)
+    assert len(site.builds) == 1
+
+
+def test_a_dictionary_that_was_never_read_is_not_built_again_with_other_dimensions() -> None:
+    site, measure = Site(), "bitstring_agg(customer)"
+    site.facts, site.reads_rollups = replace(site.facts, sizes=local_sizes()), False
+    site.run([requirement(DAY, measure)], steps=40)
+    site.run([replace(requirement(f"{DAY}, c0", measure), bits_per_row=512)], steps=40)
+    assert (len(site.builds), site.rollups) == (1, ())
+
+
+@pytest.mark.parametrize("is_measured", [False, True])
+def test_rollup_gets_an_expression_of_other_tiles_once_it_is_measured(is_measured: bool) -> None:
+    site, field = Site(), "json_extract_string(payload, '$.kind')"
+    site.facts = replace(site.facts, distinct={field: 3} if is_measured else {})
+    cheap = RequirementCount(requirement(field), 5, 5, 5)
+    decided(site, cheap, RequirementCount(requirement(f"{DAY}, channel"), 100, 100, 1000))
+    (rollup,) = decided(site, after_seconds=10)
+    assert (field in rollup.dimensions) is is_measured

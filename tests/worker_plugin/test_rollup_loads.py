@@ -367,7 +367,9 @@ def dictionary_orders(tmp_path: Path, measure: str) -> list[LoadOrder]:
         load_shard(orders[-1])
     shards, columns = tuple(one.task.shard_id for one in orders), COLUMNS[:6]
     own = DimensionTable(name=TRIPS.name, columns=columns, shards=shards)
-    rollup = replace(parse_rollup(f"r: ; {measure}"), tables=(own,))
+    # A dataset on an earlier snapshot of the same source has some of the same shards.
+    earlier = replace(own, name="earlier", shards=shards[:1])
+    rollup = replace(parse_rollup(f"r: ; {measure}"), tables=(earlier, own))
     key = rollup_key(rollup_table(TRIPS, rollup, columns))
     files_of = (RollupOrder(shard_id=rollup_shard_id(one, key), rollup=rollup) for one in shards)
     return [replace(one, rollups=(file,)) for one, file in zip(orders, files_of, strict=True)]

@@ -52,7 +52,7 @@ from accel_dask.model.datasets.measures.syntax import (
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
-from accel_dask.model.ids import DatasetId
+from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.types import FLOATS, JSON, Type
@@ -112,6 +112,8 @@ class RollupTable:
     """The column and the typed expression of each dimension that is an expression."""
     tables: tuple[DimensionTable, ...] = ()
     """See `Rollup.tables`."""
+    own: tuple[ShardId, ...] = ()
+    """The shards of the dataset itself, if the rollup has dictionaries of their values."""
 
     @property
     def computed_sql(self) -> dict[str, str]:
@@ -175,7 +177,9 @@ def without_implied(dimensions: Collection[Dimension]) -> list[Dimension]:
 
 def rollup_key(table: RollupTable) -> str:
     """Return a hash of a rollup's contents. This hash and a shard ID identify a rollup file."""
-    return digest((table.table, table.select("data"), table.columns, *table.tables))[:32]
+    return digest((table.table, table.select("data"), table.columns, *table.tables, *table.own))[
+        :32
+    ]
 
 
 def rollup_name(table: str) -> str:
@@ -333,12 +337,14 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
             "would have two columns with that name. Rename the column at the source, or remove it "
             "from the rollup."
         )
+    own = next((one.shards for one in rollup.tables if one.name == dataset.name), ())
     return RollupTable(
         name=rollup.name,
         dimensions=tuple(dimensions),
         measures=tuple((measure, column) for column, measure in measures.items()),
         computed=tuple(computed),
         tables=rollup.tables,
+        own=own if any(measure.dictionary for measure in measures.values()) else (),
     )
 
 
@@ -505,15 +511,15 @@ def _stored_measures(where: str, text: str, by_name: dict[str, Column]) -> tuple
     function, argument = _measure(where, text)
     try:
         argument = argument and expressions.typed(argument, resolve)
+        bitmap = parse_bitmap(text)
+        counted = bitmap_measures(argument, bitmap.values) if argument and bitmap else ()
         measures = stored_measures(function, argument)
         # Check that the canonical spelling is also within the parser's limits.
         for measure in measures:
             parse_aggregate(str(measure))
-        if argument and (bitmap := parse_bitmap(text)):
-            measures = bitmap_measures(argument, bitmap.values)
     except UnsupportedExpression as why:
         raise SchemaUnsupported(f"{where}: Cannot use {text} because {why}.") from why
-    return measures
+    return counted or measures
 
 
 def _check_dimension(where: str, dimension: Dimension, column: Column) -> None:

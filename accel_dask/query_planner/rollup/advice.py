@@ -11,18 +11,24 @@ import shlex
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import reduce
 from typing import NamedTuple
 
 from accel_dask.errors import AccelError
+from accel_dask.model.datasets.attributes import MAX_SHARDS
 from accel_dask.model.datasets.dataset import Dataset, Rollup
+from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, with_any_bounds, with_dictionary
+from accel_dask.model.datasets.measures.syntax import parse_expression
 from accel_dask.model.datasets.rollup import Dimension, describe_rollup, without_implied
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_workload import (
+    MAX_ESTIMATED_FRACTION,
     MIN_ROWS,
     RollupLedger,
     RollupRequirement,
     content_of,
     serves_all,
+    without_bitmap,
 )
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.rollups import StoredRollup
@@ -87,7 +93,8 @@ def why_no_rollup(
         if isinstance(required, NoMatch):
             reason = f"{required}; {required.remedy}"
         else:
-            reason = _Table(plan, number, route, required, status_of(route)).why_missing(replan)
+            table = _Table(plan, number, route, required, required, status_of(route))
+            reason = table.with_best_counts(replan).why_missing(replan)
     is_partly = any(routes[other] is route for other in plan.rollup_tables)
     subject = "One SELECT of the query" if is_partly else "The query"
     return f"{subject} reads no rollup of {route.dataset_id}, because {reason}."
@@ -101,7 +108,26 @@ class _Table:
     number: int
     route: DatasetRoute
     required: RollupRequirement
+    reported: RollupRequirement
+    """The requirement as a gateway reports it, with a bitmap for each distinct count."""
     status: RollupStatus
+
+    def with_best_counts(self, replan: Replan) -> _Table:
+        """Replace the required dictionaries with dimensions, unless those would be too large."""
+        route, required = self.route, self.required
+        plain = reduce(without_bitmap, with_dictionary(required.measures), required)
+        inputs = {
+            Dimension(column.value)
+            for one in plain.dimensions - required.dimensions
+            for column in parse_expression(str(one)).columns
+        }
+        share = estimated_share(route, replace(plain, dimensions=plain.dimensions | inputs))
+        is_local = len(route.shards) <= MAX_SHARDS and not route.cold_shards
+        if inputs and is_local and share > MAX_ESTIMATED_FRACTION:
+            new, share = _declaration(route, required, ()), estimated_share(route, required)
+            if not refusal_of(self.plan, self.number, route, new, share, replan):
+                return self
+        return replace(self, required=plain)
 
     def why_missing(self, replan: Replan) -> str:
         """Return the reason, followed by the remedy."""
@@ -168,9 +194,10 @@ class _Table:
 
     def _serves(self, rollup: Rollup) -> bool:
         with suppress(AccelError):
-            content = self._content(rollup)
-            has_measures = self.required.measures <= content.measures
-            return has_measures and serves_all(content.dimensions, self.required.dimensions)
+            content, wanted = self._content(rollup), self.reported
+            measures = with_any_bounds(content.measures, wanted.measures)
+            wanted = reduce(without_bitmap, bitmaps_in(wanted.measures - measures), wanted)
+            return wanted.measures <= measures and serves_all(content.dimensions, wanted.dimensions)
         return False
 
     def _by(self) -> str:

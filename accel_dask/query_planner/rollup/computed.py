@@ -19,6 +19,7 @@ from sqlglot import exp
 from accel_dask.model.datasets.measures import expressions
 from accel_dask.model.datasets.measures.syntax import (
     CASTS,
+    KEEPS_VALUES,
     Expression,
     UnsupportedExpression,
     is_strict,
@@ -26,7 +27,6 @@ from accel_dask.model.datasets.measures.syntax import (
 from accel_dask.model.datasets.rollup import RollupTable, can_group
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
-from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
 from accel_dask.query_planner.rollup.conditions import Condition, Constants, comparisons_of
@@ -40,11 +40,6 @@ from accel_dask.sql.nodes import bare
 from accel_dask.sql.tree import Edit, span_of
 from accel_dask.sql.types import Kind
 
-_KEEPS_VALUES: Final = frozenset([
-    "||", "concat", "lower", "nullif", "replace", "strip_accents", "trim", "upper",
-    SORT_KEY,
-])  # fmt: skip
-"""The functions whose result has about as many distinct values as their argument."""
 _CONNECTIVES: Final = frozenset(["AND", "NOT", "OR"])
 
 
@@ -238,7 +233,7 @@ def _reduces(node: Expression) -> bool:
         return is_several and bool(node.operands[-1].columns)
     if node.operator == "NOT":  # `x IS NOT NULL` has no inner expression that could be replaced.
         return node.operands[0].operator in {"BETWEEN", "IN", "IS NULL", "GLOB", "ILIKE", "LIKE"}
-    return node.operator not in _CONNECTIVES and node.operator not in _KEEPS_VALUES
+    return node.operator not in _CONNECTIVES and node.operator not in KEEPS_VALUES
 
 
 def independent(nodes: Mapping[str, Expression], columns: Set[str]) -> Iterator[Expression]:

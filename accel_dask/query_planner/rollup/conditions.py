@@ -100,13 +100,13 @@ def storable_parameters(names: Names, routes: Sequence[DatasetRoute]) -> dict[in
         columns = {one.name: (one, current[id(scan)]) for scan, one in sources}
         for name, (column, route) in columns.items():
             is_time = Type.of(column.type).is_time or name in route.derive(unix_columns)
-            if (len(columns) > 1 or not is_time) and name in route.derive(varied_columns):
+            if (len(columns) > 1 or not is_time) and name in route.derive(_varied_columns):
                 numbers = map(parameter_of, comparison.find_all(exp.Literal))
                 found |= {n: name for n in numbers if n is not None and n < literals}
     return found
 
 
-def varied_columns(route: DatasetRoute) -> frozenset[str]:
+def _varied_columns(route: DatasetRoute) -> frozenset[str]:
     """Return the columns that have many values, or whose type has no such statistic."""
     counts = zip(route.columns, route.distinct_values, strict=False)
     return frozenset(column.name for column, count in counts if not 0 < count <= _FEW_VALUES)

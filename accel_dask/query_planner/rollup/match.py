@@ -43,7 +43,7 @@ from accel_dask.query_planner.rollup.computed import ComputedDimensions
 from accel_dask.query_planner.rollup.conditions import Constants
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.binder import reads_no_columns
-from accel_dask.sql.bind.identity import same_expression
+from accel_dask.sql.bind.identity import added_keys
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
@@ -53,7 +53,6 @@ from accel_dask.sql.calls import (
     is_aggregate,
     is_sorted_set,
     plain_arguments,
-    possible_keys,
     row_of,
     without_filter,
 )
@@ -313,18 +312,8 @@ class RollupMatch:
         if self._select.args.get("windows") and not self._select.args.get("group"):
             # An aggregate in an unused window would not make the query return groups.
             raise NoMatch("the query uses WINDOW without GROUP BY")
-        if any(map(self._is_added_key, possible_keys(self._select))):
+        if next(added_keys(self._scope), None):
             raise NoMatch("HAVING adds a column to GROUP BY ALL", "move that condition to WHERE")
-
-    def _is_added_key(self, column: exp.Column) -> bool:
-        """Return whether `column` in HAVING is a table's, and outside every select-list item."""
-        items = [*map(bare, self._select.expressions)]
-        node: exp.Expr = column
-        while node.parent is not None and node.parent is not self._select:
-            if any(same_expression(node, item, self._scope) for item in items):
-                return False
-            node = node.parent
-        return self._scope.resolve(column) is not None
 
     def _check_subquery(self, query: exp.Expr) -> None:
         """Record the columns of the SELECT that `query` reads. They must be plain dimensions."""

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.errors import AccelError
-from accel_dask.model.datasets.attributes import MAX_SHARDS, attribute_of
+from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, values_around
 from accel_dask.model.datasets.measures.measure import COUNT, SKETCH, Measure, bitmap_measures
@@ -35,10 +35,10 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.binding import bound_statement, with_ctes_repeated, with_statistics
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.query_planner.prune.bounds import value_range
+from accel_dask.query_planner.prune.bounds import unix_columns, value_range
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
-from accel_dask.query_planner.rollup.conditions import Constants, varied_columns
+from accel_dask.query_planner.rollup.conditions import Constants
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.stars import star_of
 from accel_dask.query_planner.rollup.stored import has_period
@@ -211,20 +211,18 @@ class _AnyRollup(Fact):
         return measure.column
 
     def bitmap(self, argument: Expression) -> Measure | None:
-        node = argument.operands[1] if is_filtered(argument) else argument
-        names = [column.name for column in self.route.columns]
-        if node.operator != "COLUMN" or node.value not in names or _is_spread(self.route):
+        """Return a bitmap with bounds if possible. The master might use dimensions instead."""
+        route, node = self.route, argument.operands[1] if is_filtered(argument) else argument
+        names = [column.name for column in route.columns]
+        inputs = {one.value for one in node.columns if not one.type.is_time}
+        inputs -= route.derive(unix_columns) if node.operator != "COLUMN" else set()
+        if not inputs or not inputs.issubset(names) or has_period(argument, route):
             return None
-        route, shards = self.route, range(len(self.route.shards))
-        bounds = node.type.is_whole and value_range(route, names.index(node.value), shards)
-        if bounds and (values := values_around(*bounds)):
-            return bitmap_measures(argument, values)[0]
-        # Each dictionary is built separately, so a condition becomes a dimension instead.
-        is_key = node is argument and not node.type.is_time
-        is_local = len(shards) <= MAX_SHARDS and not route.cold_shards
-        if is_key and is_local and node.value in route.derive(varied_columns):
-            return bitmap_measures(argument, range(0))[0]
-        return None
+        has_bounds = node.operator == "COLUMN" and node.type.is_whole and not _is_spread(route)
+        bounds = has_bounds and value_range(
+            route, names.index(node.value), range(len(route.shards))
+        )
+        return bitmap_measures(argument, (bounds and values_around(*bounds)) or range(0))[0]
 
     def is_dimension(self, column: Expression) -> bool:
         return column.type.kind in {Kind.BOOLEAN, Kind.DATE, Kind.ENUM, Kind.TEXT}

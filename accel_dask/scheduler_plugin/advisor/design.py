@@ -214,16 +214,18 @@ def _likely_filters(
     """Return the columns that any query groups or filters by, those with fewest values first.
 
     On a dashboard, such a column can soon become a filter of every tile. The columns include the
-    attributes of the tables that `content` joins anyway.
+    attributes of the tables that `content` joins anyway, and the expressions that have been built.
     """
     plain = {Dimension(column.name) for column in sizes.columns if column.name not in sizes.times}
     joins = joins_of(one.column for one in content.dimensions)
-    used = {
-        one
-        for demand in demands
-        for one in demand.requirement.dimensions
-        if one in plain or (not one.grain and (a := attribute_of(one.column)) and a.join in joins)
-    }
+    measured = {name for shard in sizes.profiles for name in shard.distinct}
+
+    def is_likely(one: Dimension) -> bool:
+        if not one.grain and (attribute := attribute_of(one.column)):
+            return attribute.join in joins
+        return one in plain or one.expression in measured
+
+    used = {one for demand in demands for one in demand.requirement.dimensions if is_likely(one)}
     return sorted(used, key=lambda one: (sizes.fraction(frozenset([one])), one.column))
 
 

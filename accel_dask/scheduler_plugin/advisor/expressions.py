@@ -10,7 +10,11 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
-from accel_dask.model.datasets.measures.syntax import Expression, parse_expression
+from accel_dask.model.datasets.measures.syntax import (
+    KEEPS_VALUES,
+    Expression,
+    parse_expression,
+)
 
 _ASSUMED_VALUES: Final = 20
 """The assumed number of values of a JSON field or a similar expression.
@@ -40,7 +44,9 @@ def guessed_values(expression: str, of_column: Callable[[str], float]) -> float:
         if node.operator == "CASE":
             return sum(map(guess, (*node.operands[1::2], node.operands[-1])))
         combinations = math.prod(map(guess, node.operands))
-        if node.operator in {"+", "-", "*", "/", "||", "CAST", "concat"}:
+        if node.operator == "coalesce":
+            return sum(map(guess, node.operands))
+        if node.operator in {"+", "-", "*", "/", "CAST", *KEEPS_VALUES}:
             return combinations
         return min(combinations, 2 if node.operator in _CONDITIONS else _ASSUMED_VALUES)
 

@@ -32,6 +32,7 @@ from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, is_expressi
 from accel_dask.model.dimension_tables import dependencies
 from accel_dask.model.rollup_workload import (
     AUTOMATIC_PREFIX,
+    MAX_ESTIMATED_FRACTION,
     MIN_ROWS,
     Chosen,
     Decision,
@@ -54,7 +55,7 @@ from accel_dask.scheduler_plugin.advisor.design import (
     propose,
     total_saved_ms,
 )
-from accel_dask.scheduler_plugin.advisor.sizes import MAX_ESTIMATED_FRACTION, Sizes
+from accel_dask.scheduler_plugin.advisor.sizes import Sizes
 from accel_dask.scheduler_plugin.placement.budget import mib
 
 _SECOND: Final = 1_000_000_000
@@ -134,6 +135,11 @@ class Facts:
         """Estimate the additional CPU time for building the dictionaries of `measures`."""
         return len(with_dictionary(measures)) * self.sizes.rows * _DICTIONARY_MS_PER_ROW
 
+    def measured_sizes(self, ledger: RollupLedger) -> Sizes:
+        """Return `sizes` with the number of values of each expression that has been built."""
+        distinct = dict(pair for one in ledger.rejections for pair in one.distinct)
+        return self.sizes.with_distinct({**distinct, **self.distinct})
+
     def content(self, rollup: Rollup) -> RollupRequirement | None:
         """Return the dimensions and measures of `rollup`, or None if the rollup is invalid."""
         try:
@@ -150,8 +156,9 @@ def with_reports(
     elapsed = max(0, now_ns - ledger.at_ns)
     declared = filter(None, map(facts.content, facts.dataset.rollups))
     kept = frozenset[Dimension]().union(*(one.dimensions for one in declared))
+    counted = facts.measured_sizes(ledger).with_best_counts
     counts = [
-        replace(count, requirement=facts.sizes.generalized(count.requirement, kept))
+        replace(count, requirement=facts.sizes.generalized(counted(count.requirement), kept))
         for report in reports
         for count in report.counts
     ]
@@ -209,8 +216,7 @@ class _Choice:
         self._built = [one for one in facts.dataset.all_rollups if one.name in facts.built]
         actual = [(rollup, facts.built[rollup.name][0]) for rollup in self._built]
         actual += [(one.rollup, one.fraction) for one in ledger.rejections if one.fraction]
-        distinct = dict(pair for one in ledger.rejections for pair in one.distinct)
-        self._sizes = facts.sizes.with_distinct({**distinct, **facts.distinct}).knowing(
+        self._sizes = facts.measured_sizes(ledger).knowing(
             (content.dimensions, fraction)
             for rollup, fraction in actual
             if fraction and (content := facts.content(rollup))
@@ -282,6 +288,8 @@ class _Choice:
                 because = f"it has {one.fraction:.0%} as many rows as the dataset"
                 self._drop(one, because, replace(rejection, fraction=one.fraction))
             elif not one.is_read and one.missed >= _MAX_MISSED:
+                # Their periods probably have partial time buckets, which no dictionary can serve.
+                rejection = replace(rejection, suspects=with_dictionary(one.rollup.measures))
                 self._drop(one, "the queries that it was built for do not read it", rejection)
 
     def drop_unprofitable(self) -> None:

@@ -17,20 +17,27 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
-from accel_dask.model.datasets.measures.bitmaps import Bitmap, bitmaps_in, dictionary_size
+from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, dictionary_size
 from accel_dask.model.datasets.outliers import Span, typical_times
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
 from accel_dask.model.datasets.unix_times import ticks_of_column
-from accel_dask.model.rollup_workload import RollupRequirement, serves_all
+from accel_dask.model.rollup_workload import (
+    MAX_ESTIMATED_FRACTION,
+    RollupRequirement,
+    dimensions_for,
+    serves_all,
+    without_bitmap,
+)
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, dimension_tables_of
-from accel_dask.scheduler_plugin.advisor.expressions import guessed_values, inputs_of
+from accel_dask.scheduler_plugin.advisor.expressions import (
+    guessed_values,
+    inputs_of,
+)
 from accel_dask.sql.types import Type
 
-MAX_ESTIMATED_FRACTION: Final = 0.3
-"""The most rows that a new automatic rollup can have, as a fraction of the dataset's rows."""
 _SAMPLED_SHARDS: Final = 16
 _FILE_BYTES: Final = 64 * 1024
 """The approximate size of a rollup file without rows."""
@@ -150,14 +157,9 @@ class Sizes:
     ) -> RollupRequirement:
         """Replace each expression that is not in `kept` with its columns, if they have few values.
 
-        The columns make a rollup hardly larger, and serve more queries. A bitmap is replaced with
-        its columns too, unless it is the better way to count them.
+        The columns make a rollup hardly larger, and serve more queries.
         """
-        dimensions, measures = requirement.dimensions, requirement.measures
-        for measure, bitmap in bitmaps_in(measures).items():
-            columns = frozenset(map(Dimension, inputs_of(bitmap.argument)))
-            if not self._prefers(bitmap, columns, dimensions):
-                dimensions, measures = dimensions | columns, measures - {measure}
+        dimensions = requirement.dimensions
         scalars = {c.name for c in self.columns if is_dimension_type(c.type)} - self.times
         for one in requirement.dimensions - kept:
             if one.expression and (names := inputs_of(one.expression)) <= scalars:
@@ -167,18 +169,20 @@ class Sizes:
                     for shard in self.profiles
                 ):
                     dimensions = dimensions - {one} | columns
-        return replace(requirement, dimensions=dimensions, measures=measures)
+        return replace(requirement, dimensions=dimensions)
 
-    def _prefers(
-        self, bitmap: Bitmap, columns: frozenset[Dimension], others: frozenset[Dimension]
-    ) -> bool:
-        """Return whether `bitmap` is better than its `columns` as dimensions beside `others`."""
-        if not bitmap.values:
-            # A dictionary is the last resort, because each publish invalidates it.
-            is_needed = self.fraction(others | columns) > MAX_ESTIMATED_FRACTION
-            return is_needed and self.tables.own is not None
-        few = max(_FEW_VALUES, len(bitmap.values) / _SPARSE_BITS)
-        return any(math.prod(map(shard.values, columns)) > few for shard in self.profiles)
+    def with_best_counts(self, requirement: RollupRequirement) -> RollupRequirement:
+        """Replace each bitmap with dimensions, unless it is the better way to count its values."""
+        for measure, bitmap in bitmaps_in(requirement.measures).items():
+            plain, counted = without_bitmap(requirement, measure), dimensions_for(bitmap.argument)
+            if bitmap.values:
+                few = max(_FEW_VALUES, len(bitmap.values) / _SPARSE_BITS)
+                is_better = any(math.prod(map(one.values, counted)) > few for one in self.profiles)
+            else:  # A dictionary is the last resort, because each publish invalidates it.
+                is_needed = self.fraction(plain.dimensions) > MAX_ESTIMATED_FRACTION
+                is_better = is_needed and self.tables.own is not None
+            requirement = requirement if is_better else plain
+        return requirement
 
     def bits(self, measures: frozenset[str]) -> int:
         """Estimate the total length of the bitmaps among `measures`."""

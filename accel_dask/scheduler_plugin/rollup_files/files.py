@@ -39,7 +39,8 @@ _REASON_CHARACTERS: Final = 300
 _NO_HOST: Final = "no host has memory for an executor that could read it; add a host or memory"
 
 _NOT_TOGETHER: Final = (
-    "no host of a shard has all rows of {} in memory; set spread=everywhere for them"
+    "no host of a shard has all rows of {} in memory; set spread=everywhere and cold=refuse "
+    "for them, and do not distribute them by a key"
 )
 
 

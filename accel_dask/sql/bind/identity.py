@@ -9,7 +9,8 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import SelectScope
-from accel_dask.sql.nodes import unparenthesized
+from accel_dask.sql.calls import calls_and_columns
+from accel_dask.sql.nodes import bare, unparenthesized
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import ParsedQuery, called
 
@@ -31,6 +32,23 @@ def identity(node: exp.Expr, scope: SelectScope) -> Identity:
 def same_expression(one: exp.Expr, other: exp.Expr, scope: SelectScope) -> bool:
     """Return whether two expressions have the same `identity`, stopping at the first difference."""
     return all(a == b for a, b in zip_longest(_symbols(one, scope), _symbols(other, scope)))
+
+
+def added_keys(scope: SelectScope) -> Iterator[exp.Column]:
+    """Yield the columns that HAVING adds to the keys of GROUP BY ALL.
+
+    DuckDB groups by each column that is in neither an aggregate nor a key. The groups therefore
+    change if such a column is replaced with an expression, or if its values are truncated.
+    """
+    select = scope.select
+    group, having = select.args.get("group"), select.args.get("having")
+    if having is None or group is None or not group.args.get("all"):
+        return
+    items = [*map(bare, select.expressions)]
+    keys = {id(one) for one in having.walk() if any(same_expression(one, x, scope) for x in items)}
+    for node in calls_and_columns(having, keys):
+        if isinstance(node, exp.Column) and scope.resolve(node) is not None:
+            yield node
 
 
 def notation(node: exp.Expr, scope: SelectScope, parsed: ParsedQuery) -> str | None:

@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
+from accel_dask.sql.bind.identity import added_keys
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key, Source
-from accel_dask.sql.calls import is_aggregate, possible_keys
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
@@ -154,7 +155,7 @@ def can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
     if any(map(_cannot_be_parenthesized, clause)):
         return False
-    if any(column is key for key in possible_keys(select)):
+    if any(column is key for key in added_keys(scope)):
         return False
     if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
         return True

@@ -3,14 +3,13 @@
 # ruff: noqa: S608 - SQL is built from quoted names
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 import duckdb
 
 from accel_dask.errors import ValidationFailed
 from accel_dask.model.datasets.attributes import joins_of, not_unique, with_attributes
-from accel_dask.model.datasets.dataset import DimensionTable
 from accel_dask.model.datasets.measures.bitmaps import BITMAP
 from accel_dask.model.datasets.measures.measure import SKETCH, Measure
 from accel_dask.model.datasets.rollup import RollupTable, rollup_key
@@ -37,10 +36,7 @@ def build_joined_rollup(
         ValidationFailed: If a key of a dimension table is not unique, or `build_rollup` fails.
     """
     names, rows = [column.name for _, column in table.dimensions], shard_relation(base)
-    relations = {
-        one.name: f"({' UNION ALL '.join(f'FROM {shard_relation(s)}' for s in one.shards)})"
-        for one in table.tables
-    }
+    relations = {one.name: _union(one.shards) for one in table.tables}
     for join in joins_of(names):
         key = quoted(join.key)
         surplus = f"SELECT count({key}) - count(DISTINCT {key}) FROM {relations[join.table]}"
@@ -51,32 +47,30 @@ def build_joined_rollup(
             )
     source = with_attributes(names, relations)(rows) if relations else rows
     for measure in (measure for measure, _ in table.measures if measure.dictionary):
-        own, name = _own_table(table, base), quoted(measure.dictionary)
+        name = quoted(measure.dictionary)
         if stored:
             name = f"{quoted(shard_database(stored))}.main.{name}"
         else:
-            name = f"{'main' if base == own.shards[-1] else 'temp'}.{name}"
+            name = f"{'main' if base == table.own[-1] else 'temp'}.{name}"
             with _evaluating(table):
-                _create_dictionary(connection, name, measure, relations[own.name])
+                _create_dictionary(connection, name, measure, _union(table.own))
         source = _with_positions(connection, source, measure, name)
     connection.execute(f"CREATE VIEW main.data AS FROM {source}")
     build_rollup(connection, table)
     connection.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {rows}")
 
 
-def dictionary_file(table: RollupTable, base: ShardId) -> ShardId | None:
-    """Return the file that stores the dictionaries of the rollup of `base`, if it has any.
+def _union(shards: Sequence[ShardId]) -> str:
+    return f"({' UNION ALL '.join(f'FROM {shard_relation(shard)}' for shard in shards)})"
+
+
+def dictionary_file(table: RollupTable) -> ShardId | None:
+    """Return the file that stores the dictionaries of a rollup, if it has any.
 
     It is the file of the last shard, which a host builds first. The other files are the same
     whether they take the dictionaries from there or read the whole dataset again.
     """
-    if not any(measure.dictionary for measure, _ in table.measures):
-        return None
-    return rollup_shard_id(_own_table(table, base).shards[-1], rollup_key(table))
-
-
-def _own_table(table: RollupTable, base: ShardId) -> DimensionTable:
-    return next(one for one in table.tables if base in one.shards)
+    return rollup_shard_id(table.own[-1], rollup_key(table)) if table.own else None
 
 
 def _create_dictionary(
@@ -100,10 +94,9 @@ def _with_positions(
         f"SET VARIABLE {name} = (SELECT coalesce(max(position), 0) FROM {dictionary})"
     )
     return (
-        f'(SELECT "rollup:1"."rollup:position" AS {name}, "rollup:0".* '
-        f'FROM {source} AS "rollup:0" '
-        f'LEFT JOIN {dictionary} AS "rollup:1"("rollup:value", "rollup:position") '
-        f'ON ({measure.argument_sql}) = "rollup:1"."rollup:value")'
+        f"(SELECT fact.* REPLACE (entry.position AS {name}) "
+        f"FROM (SELECT {measure.argument_sql} AS {name}, * FROM {source}) AS fact "
+        f"LEFT JOIN {dictionary} AS entry ON fact.{name} = entry.value)"
     )
 
 

@@ -124,7 +124,7 @@ def _build(
     with new_database(order, file, spill, _BLOCK_BYTES) as database:
         shards = ShardDir(Path(order.shard_dir))
         files = {shard: shards.shard_file(shard) for one in table.tables for shard in one.shards}
-        stored = dictionary_file(table, task.shard_id)
+        stored = dictionary_file(table)
         if stored and shards.shard_file(stored).exists() and stored != wanted.shard_id:
             files[stored] = shards.shard_file(stored)
         for shard, path in (files | {task.shard_id: base}).items():

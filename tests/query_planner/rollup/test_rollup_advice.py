@@ -186,3 +186,37 @@ def test_declaring_the_suggested_rollup_makes_any_statement_read_it(
         with planning_gateway(1, {subject.table: [declaration]}) as gateway:
             plan = gateway.plan(sql, dialect)
             assert plan.rollup_tables, (sql, declaration, explained(gateway, sql, dialect))
+
+
+def advice_on_keys(sql: str, status: RollupStatus = UNKNOWN) -> str:
+    """Return the advice if `s` has a value for every second row, and `d` has 2,000 strings."""
+    context = events_context(1, 3, (), 1, d="VARCHAR")
+    route = context.routing.datasets[EVENTS]
+    counts = tuple({"s": 500_000, "d": 2000}.get(one.name, 0) for one in route.columns)
+    routing = RoutingTable(1, {EVENTS: replace(route, distinct_values=counts)}, {}, {}, b"")
+    return rollup_advice(sql, replace(context, routing=routing), status)
+
+
+@pytest.mark.parametrize(
+    ("key", "start", "named"),
+    [
+        ("s", "00:00", "bitstring_agg(s)"),
+        ("lower(s)", "00:00", "bitstring_agg(lower(s))"),
+        ("s", "10:17", "fewer distinct values"),
+        ("d", "00:00", "date_trunc('day', ts), d; count(*)"),
+        ("d", "10:17", "date_trunc('day', ts), d; count(*)"),
+    ],
+)
+def test_a_dictionary_is_suggested_only_if_it_is_needed_and_would_be_read(
+    key: str, start: str, named: str
+) -> None:
+    sql = f"select count(distinct {key}) as n from events where ts >= '2025-01-03 {start}'"
+    assert named in advice_on_keys(sql)
+
+
+@pytest.mark.parametrize("key", ["s", "d"])
+@pytest.mark.parametrize("form", ["{}; count(*)", "; bitstring_agg({})"])
+def test_either_form_of_a_distinct_count_is_reported_as_being_built(key: str, form: str) -> None:
+    dataset = make_dataset(rollups=(parse_rollup(f"keys: {form.format(key)}"),))
+    sentence = advice_on_keys(f"select count(distinct {key}) from events", RollupStatus(dataset))
+    assert "keys is still being built" in sentence

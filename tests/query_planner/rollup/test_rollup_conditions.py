@@ -193,6 +193,7 @@ def test_explain_suggests_the_condition() -> None:
         ("month(ts) + 1 AS m, count(*) FROM sales GROUP BY ALL HAVING month(ts) = 1", ""),
         ("count(*) FROM (SELECT month(ts) AS m FROM sales) GROUP BY ALL HAVING m > 0", ""),
         ("month(ts) AS m, count(*) FROM sales GROUP BY ALL HAVING month(ts) = 1", "r"),
+        ("m, count(*) FROM (SELECT month(ts) AS m FROM sales) GROUP BY ALL HAVING m > 1", "r"),
         ("month(ts) AS m, count(*) FROM sales GROUP BY ALL HAVING m = 1 AND sum(price) > 0", "r"),
     ],
 )

@@ -10,12 +10,16 @@ from pathlib import Path
 import duckdb
 import pytest
 from planner_spread_world import ACME, SpreadWorld, plain_database, world_of
+from planning_gateway import planning_gateway
 
 from accel_dask.errors import AccelError, ConfigError, SchemaUnsupported, ValidationFailed
+from accel_dask.model.datasets.measures.bitmaps import bitmaps_in
 from accel_dask.model.datasets.rollup import RollupTable, parse_rollup, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, ShardId
-from accel_dask.query_planner.rollup.suggestions import requirements_of
+from accel_dask.model.rollup_workload import dimensions_for
+from accel_dask.query_planner.rollup.suggestions import bound_requirements, requirements_of
+from accel_dask.scheduler_plugin.advisor.sizes import Sizes
 from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
 
 VISITS = """
@@ -166,8 +170,9 @@ def test_interpolation_agrees_to_the_last_bit(value: str) -> None:
     ("aggregate", "dimensions", "measures"),
     [
         ("count(distinct visitor)", set(), {"bitstring_agg(visitor, -6144, 8191)", "min(visitor)"}),
-        ("count(distinct url)", {"url"}, set()),
-        ("count(distinct big)", {"big"}, set()),
+        ("count(distinct url)", set(), {"bitstring_agg(url)"}),
+        ("count(distinct big)", set(), {"bitstring_agg(big)"}),
+        ("count(distinct ratio)", {"ratio"}, set()),
         ("quantile_cont(ratio, 0.9)", {"ratio"}, set()),
     ],
 )
@@ -181,7 +186,9 @@ def test_requirements(
 
 def test_distributed_queries_require_only_what_they_can_read(worlds: list[SpreadWorld]) -> None:
     (found,) = requirements_of("select count(distinct visitor) from visits", worlds[1].context)
-    assert set(map(str, found.requirement.dimensions)) == {"visitor"}
+    columns = worlds[1].context.routing.datasets[found.dataset].columns
+    chosen = Sizes(columns, 40_000, 3, []).with_best_counts(found.requirement)
+    assert (set(map(str, chosen.dimensions)), chosen.measures) == ({"visitor"}, {"count(*)"})
     assert not requirements_of("select median(ms) from visits", worlds[1].context)
 
 
@@ -239,3 +246,44 @@ def test_floating_point_dimension_keeps_the_sign_of_zero() -> None:
 def test_unsupported_declaration(measure: str, kind: str, error: type[AccelError]) -> None:
     with pytest.raises(error):
         table_of(measure, kind)
+
+
+KEYS = """
+SELECT DATE '2025-03-01' + (i // 4000)::INTEGER AS sold, (i % 5)::INTEGER AS clicks,
+    'u' || nullif(hash(i) % 1500, 3) AS login, hash(login) AS cookie, (i % 3)::INTEGER AS session,
+    json_object('user', login) AS properties
+FROM range(12000) t(i)
+"""
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+@pytest.mark.parametrize(
+    "count",
+    [
+        "count(DISTINCT login)",
+        "count(DISTINCT cookie)",
+        "count(DISTINCT coalesce(nullif(login, 'u1'), properties->>'user'))",
+        "count(DISTINCT login || '-' || session)",
+        "count(DISTINCT CASE WHEN clicks > 1 AND session <> 2 THEN lower(login) END)",
+        "count(DISTINCT login) FILTER (WHERE clicks > 1)",
+    ],
+)
+def test_a_key_is_counted_from_a_dictionary_or_from_the_dimensions_that_replace_it(
+    count: str, dialect: str
+) -> None:
+    sql = f"SELECT {count} AS n FROM sales WHERE sold > '2025-03-01'"
+    tables = {"sales": (KEYS, "day(sold)")}
+    with planning_gateway(1, {}, tables=tables, counts_values=True) as gateway:
+        plan = gateway.plan(sql, dialect)
+        assert plan.statement is not None
+        (found,) = bound_requirements(plan.statement, plan.routes)
+    ((measure, bitmap),) = bitmaps_in(found.requirement.measures).items()
+    assert not bitmap.values
+    dimensions = ", ".join(map(str, dimensions_for(bitmap.argument)))
+    for rollup in (f"r: sold; {measure}", f"r: sold, {dimensions}; count(*)"):
+        with planning_gateway(1, {"sales": [rollup]}, tables=tables, counts_values=True) as gateway:
+            plan = gateway.plan(sql, dialect)
+            assert plan.datasets[0].rollup, plan.rollups
+            assert (
+                gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
+            )

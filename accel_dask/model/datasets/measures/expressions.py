@@ -316,9 +316,13 @@ def _date_diff(node: Expression) -> tuple[Type, list[str]]:
 
 
 def _concatenation(node: Expression) -> tuple[Type, list[str]]:
-    if not all(one.type in {VARCHAR, DATE} and one.key != "NULL" for one in node.operands):
-        raise _unsupported(node.operator, node.operands)
-    return VARCHAR, [one.key for one in node.operands]
+    for one in node.operands:
+        is_key = one.type.kind is Kind.INTEGER or one.type == types.UUID
+        if not (is_key or one.type in {VARCHAR, DATE}) or one.key == "NULL":
+            raise _unsupported(node.operator, node.operands)
+    return VARCHAR, [
+        (one if one.type == VARCHAR else cast(one, VARCHAR)).key for one in node.operands
+    ]
 
 
 def _json_member(node: Expression) -> tuple[Type, list[str]]:

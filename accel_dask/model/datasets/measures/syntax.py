@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from accel_dask.model.names import folded, quoted, quoted_text
+from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.types import UNKNOWN, Type
 
@@ -61,6 +62,11 @@ ARROWS: Final = {"->": "json_extract", "->>": "json_extract_string"}
 SUBSCRIPT: Final = "[]"
 """The operator that reads a field of a struct, an element of a list or a value of a map."""
 CASTS: Final = frozenset(["CAST", "TRY_CAST"])
+KEEPS_VALUES: Final = frozenset([
+    "||", "concat", "lower", "nullif", "replace", "strip_accents", "trim", "upper",
+    SORT_KEY,
+])  # fmt: skip
+"""The functions whose result has about as many distinct values as their argument."""
 LITERALS: Final = frozenset(["NUMBER", "STRING", "BOOLEAN", "NULL"])
 
 
