@@ -655,3 +655,9 @@ def test_rollup_gets_an_expression_of_other_tiles_once_it_is_measured(is_measure
     decided(site, cheap, RequirementCount(requirement(f"{DAY}, channel"), 100, 100, 1000))
     (rollup,) = decided(site, after_seconds=10)
     assert (field in rollup.dimensions) is is_measured
+
+
+@pytest.mark.parametrize(("values", "bits"), [(50_000, 200_000), (1_000_000, 16_000_000)])
+def test_a_dictionary_grows_with_the_rows_only_if_its_key_is_unique(values: int, bits: int) -> None:
+    shards = Sizes(COLUMNS, 16_000_000, 16, [ShardProfile(1_000_000, {"customer": values}, {})])
+    assert shards.bits(frozenset(["bitstring_agg(customer)"])) == bits

@@ -17,7 +17,7 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
-from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, dictionary_size
+from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, dictionary_size, with_dictionary
 from accel_dask.model.datasets.outliers import Span, typical_times
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
 from accel_dask.model.datasets.snapshot import Column
@@ -44,6 +44,8 @@ _FILE_BYTES: Final = 64 * 1024
 _DIMENSION_BYTES: Final = 2
 _MEASURE_BYTES: Final = 4
 """Sums of integers and decimals compress to 1 to 3 bytes, and sums of doubles to about 8."""
+_ENTRY_BYTES: Final = 24
+"""The size of a UUID string in a dictionary, after compression."""
 _FEW_VALUES: Final = 100
 """Such a column is counted as a dimension, so that its rollup can serve other queries too."""
 _SPARSE_BITS: Final = 100
@@ -214,7 +216,8 @@ class Sizes:
         """Estimate the size of one copy of a rollup from its row fraction and its columns."""
         width = _DIMENSION_BYTES * dimensions + _MEASURE_BYTES * len(measures)
         width += self.bits(measures) // 8
-        return round(fraction * self.rows * width) + _FILE_BYTES * self.shards
+        dictionaries = _ENTRY_BYTES * self.bits(with_dictionary(measures))
+        return round(fraction * self.rows * width) + dictionaries + _FILE_BYTES * self.shards
 
     def _corrected(self, dimensions: frozenset[Dimension]) -> float:
         narrower = [one for one in self._measured if serves_all(dimensions, one[0])]

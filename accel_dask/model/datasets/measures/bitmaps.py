@@ -73,9 +73,11 @@ def dictionary_size(values: float, shard_rows: int, rows: int) -> int:
     """Estimate the distinct values in `rows` rows, from the `values` in `shard_rows` of them.
 
     The other shards can repeat these values, or can all have their own. The result is the geometric
-    mean of the two cases.
+    mean of the two cases, or is closer to the second if most values occur only once in the shard.
     """
-    return math.ceil(values * math.sqrt(rows / max(1, shard_rows)))
+    shard_rows = max(1, shard_rows)
+    growth = min(1.0, max(0.5, values / shard_rows))
+    return math.ceil(values * math.pow(rows / shard_rows, growth))
 
 
 def with_any_bounds(stored: frozenset[str], wanted: Iterable[str]) -> frozenset[str]:
