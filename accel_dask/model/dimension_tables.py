@@ -4,21 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import MAX_SHARDS, joins_of
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
-from accel_dask.model.datasets.measures.bitmaps import with_dictionary
+from accel_dask.model.datasets.measures.bitmaps import MAX_DICTIONARY_SHARDS, with_dictionary
 from accel_dask.model.ids import DatasetId, TenantId, WorkerId
 
 
-def dimension_table(view: ClusterView, dataset: DatasetId) -> DimensionTable | None:
-    """Return the serving epoch of `dataset`, or None if there is none or it is too large."""
-    epoch = view.serving_epoch(dataset)
-    if epoch is None or len(epoch.shards) > MAX_SHARDS:
+def dimension_table(view: ClusterView, fact: DatasetId, name: str) -> DimensionTable | None:
+    """Return the serving epoch of the table `name`, if the rollups of `fact` can read it."""
+    epoch = view.serving_epoch(DatasetId(fact.tenant, name))
+    limit = MAX_DICTIONARY_SHARDS if name == fact.name else MAX_SHARDS
+    if epoch is None or len(epoch.shards) > limit:
         return None
     shards = tuple(shard.shard_id for shard in epoch.shards)
-    return DimensionTable(name=dataset.name, columns=epoch.columns, shards=shards)
+    return DimensionTable(
+        name=name, columns=epoch.columns, shards=shards, rows_digest=epoch.rows_digest
+    )
 
 
 def dependencies(dataset: str, rollup: Rollup) -> dict[str, str]:
@@ -29,9 +33,7 @@ def dependencies(dataset: str, rollup: Rollup) -> dict[str, str]:
 
 def with_tables(view: ClusterView, dataset: DatasetId, rollup: Rollup) -> Rollup:
     """Return the rollup of `dataset` with those of its tables that are being served."""
-    return with_found_tables(
-        dataset.name, rollup, lambda name: dimension_table(view, DatasetId(dataset.tenant, name))
-    )
+    return with_found_tables(dataset.name, rollup, partial(dimension_table, view, dataset))
 
 
 def with_found_tables(

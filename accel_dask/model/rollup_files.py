@@ -122,7 +122,7 @@ def are_rollups_settled(view: ClusterView, key: DatasetId) -> bool:
     record = view.rollups(key, route.epoch)
     rollups = record.rollups if record else ()
     for table in (table for stored in rollups for table in stored.rollup.tables):
-        served = dimension_table(view, DatasetId(key.tenant, table.name))
+        served = dimension_table(view, key, table.name)
         if served is None or served.shards != table.shards:
             return False
     attached = frozenset[Attachment]().union(*(one.attachments for one in route.executors))

@@ -661,3 +661,12 @@ def test_rollup_gets_an_expression_of_other_tiles_once_it_is_measured(is_measure
 def test_a_dictionary_grows_with_the_rows_only_if_its_key_is_unique(values: int, bits: int) -> None:
     shards = Sizes(COLUMNS, 16_000_000, 16, [ShardProfile(1_000_000, {"customer": values}, {})])
     assert shards.bits(frozenset(["bitstring_agg(customer)"])) == bits
+
+
+def test_an_unread_dictionary_does_not_cost_another_rollup_its_own() -> None:
+    site, measure = Site(), "bitstring_agg(customer)"
+    site.facts = replace(site.facts, sizes=local_sizes())
+    site.run([read := requirement(DAY, measure)], steps=5)
+    site.reads_rollups = False
+    site.run([replace(requirement(f"{DAY}, c0", measure), bits_per_row=512)], steps=40)
+    assert (len(site.builds), site.serving(read)) == (2, [site.builds[0].name])

@@ -140,6 +140,19 @@ def test_merged_epoch_waits_for_the_rollup_of_its_shard(site: Site) -> None:
     assert (route.same_rows_as, route.rollup_rows) == (2, ((2,), (2,)))
 
 
+def test_a_merge_keeps_the_dictionary_and_builds_only_the_file_of_its_shard(site: Site) -> None:
+    rollup = parse_rollup("a: ; bitstring_agg(n)")
+    site.dataset = replace(site.dataset, automatic_rollups=(rollup,))
+    site.build(merge := site.begin())
+    site.world.rollup_builds.clear()
+    site.step(301)
+    site.world.settle()
+    assert [build.base for build in site.world.rollup_builds] == [merge.shard_id]
+    route = build_routing(site.world.view).datasets[site.dataset.dataset_id]
+    assert (route.same_rows_as, route.rollup_rows) == (2, ((2,), (2,)))
+    assert route.rollups[0].tables[0].shards == tuple(shard.shard_id for shard in route.shards)
+
+
 def test_publish_preempts_merged_epoch_without_failure(site: Site) -> None:
     site.build(site.begin())
     site.step(301)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import string
 from dataclasses import replace
 
 import pytest
@@ -356,3 +357,21 @@ def test_rollups_are_not_settled_until_they_follow_a_dimension_table() -> None:
     world.settle()
     assert readable(world, dataset, "joined") == "ab"
     assert are_rollups_settled(world.view, dataset.dataset_id)
+
+
+@pytest.mark.parametrize("shards", ["abc", string.ascii_letters], ids=["few", "more than 32"])
+def test_a_dictionary_is_rebuilt_after_a_publish_that_does_not_wait_for_it(shards: str) -> None:
+    dataset = make_dataset(rollups=(parse_rollup("daily: day; bitstring_agg(delay)"),))
+    world = served(dataset, "ab")
+    assert readable(world, dataset) == "ab"
+    files = set(stored(world, dataset)["daily"].by_id)
+    world.builds_rollups = False
+    world.publish(dataset, shards, 2)
+    world.settle()
+    assert (world.serving_number(dataset), readable(world, dataset)) == (2, "")
+    assert not are_rollups_settled(world.view, dataset.dataset_id)
+    world.builds_rollups = True
+    world.settle()
+    assert readable(world, dataset) == shards
+    assert are_rollups_settled(world.view, dataset.dataset_id)
+    assert files.isdisjoint(world.view.ready_shards(HOST))

@@ -387,6 +387,16 @@ def test_files_agree_on_the_bits_of_a_dictionary(tmp_path: Path, step: int) -> N
     assert [loaded(first, query), loaded(last, query)] == [[("11100", 1)], [("01111", 2)]]
 
 
+def test_a_last_file_that_was_built_before_a_merge_has_no_dictionary(tmp_path: Path) -> None:
+    first, last = dictionary_orders(tmp_path, "bitstring_agg(s)")
+    (wanted,) = last.rollups
+    earlier, own = wanted.rollup.tables
+    tables = earlier, replace(own, shards=own.shards[::-1])
+    built(replace(last, rollups=(replace(wanted, rollup=replace(wanted.rollup, tables=tables)),)))
+    built(first)
+    assert loaded(first, "SELECT #2::VARCHAR FROM rollup_r") == [("11100",)]
+
+
 def test_a_dictionary_that_raises_fails_the_build_without_showing_a_value(tmp_path: Path) -> None:
     first, _ = dictionary_orders(tmp_path, "bitstring_agg(CAST('secret ' || s AS INTEGER))")
     with pytest.raises(ValidationFailed) as raised:

@@ -71,6 +71,13 @@ class DimensionTable:
     columns: tuple[Column, ...]
     shards: tuple[ShardId, ...]
     """All shards of one epoch. Their IDs are hashes of their content."""
+    rows_digest: str = ""
+    """See `Epoch.rows_digest`."""
+
+    @property
+    def version(self) -> str:
+        """Identifies the table's rows, and therefore whatever is built from them."""
+        return self.rows_digest or ",".join(self.shards)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import ClassVar, Final
 
 from accel_dask.errors import IllegalTransition
+from accel_dask.model.codec import digest
 from accel_dask.model.datasets.checks import CheckValue, EpochChecks
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
@@ -206,6 +207,8 @@ class Epoch:
 
     Earlier shard merges created those epochs, so each of them has exactly this epoch's rows.
     """
+    merged_rows: str = ""
+    """The `rows_digest` of the epoch `same_rows_as`, if a merge created this epoch."""
     restored_from: EpochNumber | None = None
     """The number of the `StoredEpoch` from which a rollback created this epoch, or None."""
     busy_hosts: tuple[WorkerId, ...] = ()
@@ -230,6 +233,12 @@ class Epoch:
     the epoch that replaced it.
     """
     story: tuple[EpochEvent, ...] = ()
+
+    @property
+    def rows_digest(self) -> str:
+        """A hash that identifies the epoch's rows. Merging shards does not change it."""
+        inherited = self.merged_rows if self.same_rows_as is not None else ""
+        return inherited or digest([shard.shard_id for shard in self.shards])[:32]
 
     @property
     def dataset_id(self) -> DatasetId:

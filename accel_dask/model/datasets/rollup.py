@@ -52,7 +52,7 @@ from accel_dask.model.datasets.measures.syntax import (
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
-from accel_dask.model.ids import DatasetId, ShardId
+from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.types import FLOATS, JSON, Type
@@ -112,8 +112,8 @@ class RollupTable:
     """The column and the typed expression of each dimension that is an expression."""
     tables: tuple[DimensionTable, ...] = ()
     """See `Rollup.tables`."""
-    own: tuple[ShardId, ...] = ()
-    """The shards of the dataset itself, if the rollup has dictionaries of their values."""
+    own: DimensionTable | None = None
+    """The dataset itself, if the rollup has dictionaries of its values."""
 
     @property
     def computed_sql(self) -> dict[str, str]:
@@ -177,9 +177,8 @@ def without_implied(dimensions: Collection[Dimension]) -> list[Dimension]:
 
 def rollup_key(table: RollupTable) -> str:
     """Return a hash of a rollup's contents. This hash and a shard ID identify a rollup file."""
-    return digest((table.table, table.select("data"), table.columns, *table.tables, *table.own))[
-        :32
-    ]
+    tables = [(one.name, one.columns, one.version, one == table.own) for one in table.tables]
+    return digest((table.table, table.select("data"), table.columns, *tables))[:32]
 
 
 def rollup_name(table: str) -> str:
@@ -337,14 +336,14 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
             "would have two columns with that name. Rename the column at the source, or remove it "
             "from the rollup."
         )
-    own = next((one.shards for one in rollup.tables if one.name == dataset.name), ())
+    own = next((one for one in rollup.tables if one.name == dataset.name), None)
     return RollupTable(
         name=rollup.name,
         dimensions=tuple(dimensions),
         measures=tuple((measure, column) for column, measure in measures.items()),
         computed=tuple(computed),
         tables=rollup.tables,
-        own=own if any(measure.dictionary for measure in measures.values()) else (),
+        own=own if any(measure.dictionary for measure in measures.values()) else None,
     )
 
 

@@ -15,9 +15,13 @@ from functools import reduce
 from typing import NamedTuple
 
 from accel_dask.errors import AccelError
-from accel_dask.model.datasets.attributes import MAX_SHARDS
 from accel_dask.model.datasets.dataset import Dataset, Rollup
-from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, with_any_bounds, with_dictionary
+from accel_dask.model.datasets.measures.bitmaps import (
+    MAX_DICTIONARY_SHARDS,
+    bitmaps_in,
+    with_any_bounds,
+    with_dictionary,
+)
 from accel_dask.model.datasets.measures.syntax import parse_expression
 from accel_dask.model.datasets.rollup import Dimension, describe_rollup, without_implied
 from accel_dask.model.names import folded
@@ -122,7 +126,7 @@ class _Table:
             for column in parse_expression(str(one)).columns
         }
         share = estimated_share(route, replace(plain, dimensions=plain.dimensions | inputs))
-        is_local = len(route.shards) <= MAX_SHARDS and not route.cold_shards
+        is_local = len(route.shards) <= MAX_DICTIONARY_SHARDS and not route.cold_shards
         if inputs and is_local and share > MAX_ESTIMATED_FRACTION:
             new, share = _declaration(route, required, ()), estimated_share(route, required)
             if not refusal_of(self.plan, self.number, route, new, share, replan):

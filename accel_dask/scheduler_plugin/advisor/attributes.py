@@ -13,13 +13,11 @@ from functools import cache, lru_cache, partial
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.codec import digest
 from accel_dask.model.datasets.attributes import Attribute, attribute_of, joins_of
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.model.dimension_tables import dimension_table, hosts_with, with_found_tables
-from accel_dask.model.ids import DatasetId
 from accel_dask.model.rollup_workload import Demand
 
 _MAX_SHARE: Final = 0.5
@@ -80,7 +78,7 @@ class DimensionTables:
 
     def versions(self, rollup: Rollup) -> tuple[tuple[str, str], ...]:
         """Return the `Chosen.versions` of `rollup`."""
-        return tuple((one.name, digest(one.shards)[:16]) for one in self.added_to(rollup).tables)
+        return tuple((one.name, one.version) for one in self.added_to(rollup).tables)
 
     def feasible(self, demand: Demand, barred: Container[str] = ()) -> Demand:
         """Return `demand` with foreign keys for the joins that are impossible or `barred`."""
@@ -151,11 +149,11 @@ def _reachable(view: ClusterView, fact: Epoch, name: str) -> DimensionTable | No
     placement = view.placement(fact.dataset_id, fact.number)
     groups = filter(None, placement.groups if placement else ())
     is_local = placement and all(hosts_with(view, fact.tenant, [name], hosts) for hosts in groups)
-    return dimension_table(view, DatasetId(fact.tenant, name)) if is_local else None
+    return dimension_table(view, fact.dataset_id, name) if is_local else None
 
 
 def _profile(view: ClusterView, fact: Epoch, name: str) -> TableProfile | None:
-    if (table := _reachable(view, fact, name)) is None:
+    if name == fact.dataset or (table := _reachable(view, fact, name)) is None:
         return None
     replicas = [found[0] for shard in table.shards if (found := view.ready_replicas(shard))]
     rows, names = sum(one.rows for one in replicas), [column.name for column in table.columns]

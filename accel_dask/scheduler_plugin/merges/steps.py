@@ -254,6 +254,7 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
         publish_nonce="",
         noticed_ns=0,
         same_rows_as=serving.same_rows_as or serving.number,
+        merged_rows=serving.rows_digest,
         merges_between=(*serving.merges_between, serving.number) if serving.same_rows_as else (),
         is_made_good=True,  # If this epoch fails, all published data is still served.
         story=(*serving.story[:1], line),  # The first line records the age of the data.

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import lru_cache
+from operator import attrgetter
 from typing import Final
 
 from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import digest
 from accel_dask.model.commit import Commit, Delete, Put
-from accel_dask.model.datasets.attributes import MAX_SHARDS
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.epoch import Epoch, EpochState
-from accel_dask.model.datasets.measures.bitmaps import with_dictionary
+from accel_dask.model.datasets.measures.bitmaps import MAX_DICTIONARY_SHARDS, with_dictionary
 from accel_dask.model.datasets.rollup import resolve_rollups, rollup_key, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.dimension_tables import with_tables
@@ -39,9 +39,10 @@ Each batch of files requires new executors, so batching reduces the number of re
 """
 _NEEDED: Final = "its memory is needed for shards; raise memory_bytes_per_host"
 _TOO_MANY_SHARDS: Final = (
-    f"a bitmap without bounds needs a dataset with at most {MAX_SHARDS} shards; "
+    f"a bitmap without bounds needs a dataset with at most {MAX_DICTIONARY_SHARDS} shards; "
     "raise shard_target_bytes"
 )
+_definition = attrgetter("declared", "is_automatic", "rollup")
 _UNFIT: Final = "it does not fit the dataset's columns"
 
 
@@ -98,8 +99,13 @@ def _next_record(
         if not wanted.key:
             rollups.append(wanted)
             continue
-        if (stored.declared, stored.is_automatic) != (wanted.declared, wanted.is_automatic):
-            stored = replace(wanted, files=stored.files, failure=stored.failure)
+        if _definition(stored) != _definition(wanted):  # A merge changes the shards of a table.
+            stored = replace(
+                stored,
+                rollup=wanted.rollup,
+                declared=wanted.declared,
+                is_automatic=wanted.is_automatic,
+            )
         if stored.files and stored.rollup.name == unaffordable:
             stored = files.left_out(stored, MissingCause.MEMORY, _NEEDED)
         elif not is_replaced and _is_retry_due(round_, stored, before):
@@ -124,7 +130,7 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
     """
     names: set[str] = set()
     excess, serving = excess_rollups(view, dataset.tenant), view.serving_epoch(epoch.dataset_id)
-    is_serving = serving is not None and serving.number == epoch.number
+    is_served = serving is not None and serving.rows_digest == epoch.rows_digest
     for number, rollup in enumerate(dataset.all_rollups):
         if folded(rollup.name) in names:
             continue
@@ -134,9 +140,9 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
         )
         if reason := excess.get((dataset.name, number)):
             yield _excluded(stored, MissingCause.TOO_MANY_FILES, reason)
-        elif (has_dictionary := with_dictionary(rollup.measures)) and not is_serving:
+        elif (has_dictionary := with_dictionary(rollup.measures)) and not is_served:
             continue  # All of its files must be rebuilt, which would delay the publish.
-        elif has_dictionary and len(epoch.shards) > MAX_SHARDS:
+        elif has_dictionary and len(epoch.shards) > MAX_DICTIONARY_SHARDS:
             yield _excluded(stored, MissingCause.INVALID, _TOO_MANY_SHARDS)
         else:
             joined = with_tables(view, epoch.dataset_id, rollup)

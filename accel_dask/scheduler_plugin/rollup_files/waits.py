@@ -10,6 +10,7 @@ from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.measures.bitmaps import with_dictionary
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.rollup_files import awaited_shards
 from accel_dask.model.serving.placement import Placement
@@ -34,6 +35,10 @@ def waits_for_files(round_: Round, epoch: Epoch, placement: Placement) -> bool:
         return False
     record = view.rollups(epoch.dataset_id, epoch.number)
     if record is None:
+        # The dictionaries of new rows are built only once those rows are served.
+        is_later = all(with_dictionary(rollup.measures) for rollup in dataset.all_rollups)
+        if is_later and epoch.same_rows_as is None:
+            return False
         return not round_.ages.exceeds(epoch.path, _STEP_SECONDS)
     awaited = awaited_shards(view, epoch, placement)
     unfinished = [

@@ -29,8 +29,8 @@ def build_joined_rollup(
 ) -> None:
     """Create the rollup's table from the shard `base` and from `table.tables`.
 
-    All their shards must be attached. Afterward, `main.data` is a view of the rows of `base`.
-    `stored` is the rollup's `dictionary_file`, if that is already built and attached.
+    `base` and the `inputs_of` the rollup must be attached. `stored` is its `dictionary_file`, if
+    that is attached too. Afterward, `main.data` is a view of the rows of `base`.
 
     Raises:
         ValidationFailed: If a key of a dimension table is not unique, or `build_rollup` fails.
@@ -47,13 +47,14 @@ def build_joined_rollup(
             )
     source = with_attributes(names, relations)(rows) if relations else rows
     for measure in (measure for measure, _ in table.measures if measure.dictionary):
+        assert table.own is not None
         name = quoted(measure.dictionary)
         if stored:
             name = f"{quoted(shard_database(stored))}.main.{name}"
         else:
-            name = f"{'main' if base == table.own[-1] else 'temp'}.{name}"
+            name = f"{'main' if base == table.own.shards[-1] else 'temp'}.{name}"
             with _evaluating(table):
-                _create_dictionary(connection, name, measure, _union(table.own))
+                _create_dictionary(connection, name, measure, relations[table.own.name])
         source = _with_positions(connection, source, measure, name)
     connection.execute(f"CREATE VIEW main.data AS FROM {source}")
     build_rollup(connection, table)
@@ -65,12 +66,19 @@ def _union(shards: Sequence[ShardId]) -> str:
 
 
 def dictionary_file(table: RollupTable) -> ShardId | None:
-    """Return the file that stores the dictionaries of a rollup, if it has any.
+    """Return the file that should store the dictionaries of a rollup, if it has any.
 
     It is the file of the last shard, which a host builds first. The other files are the same
     whether they take the dictionaries from there or read the whole dataset again.
     """
-    return rollup_shard_id(table.own[-1], rollup_key(table)) if table.own else None
+    return rollup_shard_id(table.own.shards[-1], rollup_key(table)) if table.own else None
+
+
+def inputs_of(table: RollupTable, stored: ShardId | None) -> set[ShardId]:
+    """Return the shards that `build_joined_rollup` reads in addition to its base shard."""
+    joined = {join.table for join in joins_of(column.name for _, column in table.dimensions)}
+    shards = {shard for one in table.tables if one.name in joined for shard in one.shards}
+    return shards.union(table.own.shards if table.own and not stored else ())
 
 
 def _create_dictionary(

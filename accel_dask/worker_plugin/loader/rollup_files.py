@@ -20,8 +20,8 @@ from accel_dask.model.datasets.load_plan import (
     ShardManifest,
     no_room_for_rollup,
 )
-from accel_dask.model.datasets.rollup import rollup_table
-from accel_dask.model.ids import DatasetId
+from accel_dask.model.datasets.rollup import RollupTable, rollup_table
+from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.names import quoted, quoted_text
 from accel_dask.model.serving.ticket import shard_database
 from accel_dask.object_stores.objects import ProgressCallback
@@ -30,6 +30,7 @@ from accel_dask.worker_plugin.loader.build_rollups import (
     build_joined_rollup,
     check_rollup,
     dictionary_file,
+    inputs_of,
 )
 from accel_dask.worker_plugin.loader.build_shard import (
     SMALL_BLOCK_BYTES,
@@ -123,16 +124,11 @@ def _build(
     table = rollup_table(DatasetId(order.tenant, order.dataset), wanted.rollup, task.columns)
     with new_database(order, file, spill, _BLOCK_BYTES) as database:
         shards = ShardDir(Path(order.shard_dir))
-        files = {shard: shards.shard_file(shard) for one in table.tables for shard in one.shards}
-        stored = dictionary_file(table)
-        if stored and shards.shard_file(stored).exists() and stored != wanted.shard_id:
-            files[stored] = shards.shard_file(stored)
+        stored = _attached_dictionaries(database, table, shards)
+        files = {shard: shards.shard_file(shard) for shard in inputs_of(table, stored)}
         for shard, path in (files | {task.shard_id: base}).items():
-            if not path.exists():
-                raise ShardDamaged(f"The file of shard {shard} is missing.")
-            name = quoted(shard_database(shard))
-            database.execute(f"ATTACH {quoted_text(str(path))} AS {name} (READ_ONLY)")
-        build_joined_rollup(database, table, task.shard_id, stored if stored in files else None)
+            _attach(database, shard, path)
+        build_joined_rollup(database, table, task.shard_id, stored)
         rows = check_rollup(database, task.shard_id, table)
         # Executors test every file that they attach by reading `data`.
         database.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {quoted(table.table)}")
@@ -156,6 +152,30 @@ def _build(
         distinct_values=distinct,
         load_ms=round((time.monotonic() - started) * 1000),
         peak_memory_bytes=0,
+    )
+
+
+def _attach(database: duckdb.DuckDBPyConnection, shard: ShardId, path: Path) -> None:
+    if not path.exists():
+        raise ShardDamaged(f"The file of shard {shard} is missing.")
+    name = quoted(shard_database(shard))
+    database.execute(f"ATTACH {quoted_text(str(path))} AS {name} (READ_ONLY)")
+
+
+def _attached_dictionaries(
+    database: duckdb.DuckDBPyConnection, table: RollupTable, shards: ShardDir
+) -> ShardId | None:
+    """Attach the rollup's `dictionary_file`, and return its ID if it has the dictionaries."""
+    stored = dictionary_file(table)
+    if stored is None or not shards.shard_file(stored).exists():
+        return None
+    _attach(database, stored, shards.shard_file(stored))
+    # The file of a merged shard was built before that shard became the last one.
+    tables = "FROM duckdb_tables() WHERE database_name = ? AND table_name <> ?"
+    return (
+        stored
+        if database.execute(tables, [shard_database(stored), table.table]).fetchall()
+        else None
     )
 
 

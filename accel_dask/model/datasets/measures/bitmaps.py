@@ -21,6 +21,8 @@ from accel_dask.model.datasets.measures.syntax import UnsupportedExpression
 
 BITMAP: Final = "bitstring_agg"
 MAX_BITS: Final = 2**25
+MAX_DICTIONARY_SHARDS: Final = 512
+"""The most shards from which a dictionary is built. One loader attaches all of them."""
 BITS_PER_ROW: Final = 128
 """Combining this many bits takes as long as counting one row of the dataset without GROUP BY."""
 HASHED_BITS_PER_ROW: Final = 256
