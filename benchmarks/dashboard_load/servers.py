@@ -23,6 +23,7 @@ from gateway_actions import GatewayActions
 from waiting import wait_until
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.metastore.heat import read_rollup_ledgers
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.rollups import EpochRollups, StoredRollup
@@ -141,7 +142,10 @@ class Accel(Server):
                 state = one.missing_because or size
                 note(f"  New rollup of {key[0]} by {', '.join(one.rollup.dimensions)}: {state}")
             if dropped := self._reported - found.keys():
-                note(f"  Dropped rollups: {len(dropped)}")
+                ledgers = read_rollup_ledgers(self.cluster.store)
+                reasons = [one.because for ledger in ledgers for one in ledger.decisions]
+                last = [why for why in reasons if why.startswith("dropped")][-len(dropped) :]
+                note(f"  Dropped rollups: {len(dropped)}. Last recorded: {'; '.join(last)}")
             self._reported.clear()
             self._reported.update(found)
 
