@@ -24,6 +24,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.rollup.suggestions import requirements_of
+from accel_dask.scheduler_plugin.advisor.sizes import Sizes
 from accel_dask.sql.cache import StatementCache
 from accel_dask.sql.frontends.mysql import scope as mysql_scope
 from accel_dask.sql.frontends.mysql.column_types import sql_type
@@ -380,7 +381,8 @@ def test_only_periods_and_distinct_values_become_dimensions(
     world = spread_world(3, plain)
     with world.sharded:
         (found,) = requirements_of(f"select {aggregate} as v from flights", world.context)
-    assert {dimension.column for dimension in found.requirement.dimensions} == dimensions
+    chosen = Sizes(columns_of(world, "flights"), 1, 1, []).with_best_counts(found.requirement)
+    assert {dimension.column for dimension in chosen.dimensions} == dimensions
 
 
 def columns_of(world: SpreadWorld, name: str) -> tuple[Column, ...]:

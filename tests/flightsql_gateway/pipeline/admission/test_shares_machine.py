@@ -152,6 +152,8 @@ class OneGateway:
         self.slots: dict[TenantId, list[Slot]] = {tenant: [] for tenant in TENANTS}
         self.orphans: Counter[TenantId] = Counter()
         """Queries that were running when the lease was lost."""
+        self.unknown: set[TenantId] = set()
+        """The tenants that are missing from the gateway's view."""
         self.register()
 
     def register(self) -> None:
@@ -161,7 +163,8 @@ class OneGateway:
         put_record(self.machine.store, record, self.lease.lease_id)
 
     def see(self) -> None:
-        self.shares.applied(read_view(self.machine.store))
+        self.shares.applied(view := read_view(self.machine.store))
+        self.unknown = {tenant for tenant in TENANTS if view.tenant(tenant) is None}
 
     def decide(self) -> None:
         try:
@@ -301,6 +304,8 @@ class SharesMachine(RuleBasedStateMachine):
                 continue
             assert gateway.lease.lives, "it began a query without a lease"
             gateway.slots[tenant].append(slot)
+            if tenant in gateway.unknown or read_view(self.store).tenant(tenant) is None:
+                gateway.orphans[tenant] += 1  # It belongs to the deleted tenant, too.
         self.check_running()
 
     @rule(index=GATEWAYS, tenant=st.sampled_from(TENANTS), count=st.integers(1, 7))
@@ -351,6 +356,19 @@ class SharesMachine(RuleBasedStateMachine):
             for gateway in self.gateways:
                 slots = next((s.slots for s in shares if s.gateway == gateway.name), 0)
                 assert gateway.shares.limit(tenant, Quota(concurrency=100)) == slots
+
+
+def test_a_query_of_a_deleted_tenant_needs_no_share_of_its_successor() -> None:
+    machine, tenant = SharesMachine(), TENANTS[0]
+    machine.begin(concurrency=2)
+    machine.a_gateway_sees_and_decides(0, "")
+    machine.a_tenant_is_deleted(tenant)
+    machine.queries_begin(0, tenant, 1)
+    machine.a_gateway_sees_the_present(0)
+    machine.a_quota_changes(tenant, 1)
+    machine.a_gateway_decides(0, "")
+    assert len(machine.gateways[0].slots[tenant]) == 1
+    machine.teardown()
 
 
 TestSharesMachine = pytest.mark.filterwarnings("ignore")(SharesMachine.TestCase)
