@@ -69,9 +69,9 @@ def terms_of(node: Expression) -> list[Term]:
     """
     if not node.type.is_exact:
         raise UnsupportedExpression("only integers and decimals can be regrouped")
-    are_joined = {*map(is_joined, node.columns)}
-    if len(are_joined) < 2:
-        return [Term(False, (), (node,)) if False in are_joined else Term(False, (node,), ())]
+    if not is_mixed(node):
+        is_fixed = all(map(is_joined, node.columns))
+        return [Term(False, (node,), ()) if is_fixed else Term(False, (), (node,))]
     match node.operator, [*map(terms_of, node.operands)]:
         case "CAST", [terms] if _unwidened(node) is not node:
             pass

@@ -129,8 +129,7 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
     The rollups have no files yet.
     """
     names: set[str] = set()
-    excess, serving = excess_rollups(view, dataset.tenant), view.serving_epoch(epoch.dataset_id)
-    is_served = serving is not None and serving.rows_digest == epoch.rows_digest
+    excess = excess_rollups(view, dataset.tenant)
     for number, rollup in enumerate(dataset.all_rollups):
         if folded(rollup.name) in names:
             continue
@@ -138,15 +137,21 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
         stored = StoredRollup(
             rollup=rollup, declared=digest(rollup), is_automatic=number >= len(dataset.rollups)
         )
+        has_dictionary = with_dictionary(rollup.measures)
         if reason := excess.get((dataset.name, number)):
             yield _excluded(stored, MissingCause.TOO_MANY_FILES, reason)
-        elif (has_dictionary := with_dictionary(rollup.measures)) and not is_served:
+        elif has_dictionary and not _has_served_rows(view, epoch):
             continue  # All of its files must be rebuilt, which would delay the publish.
         elif has_dictionary and len(epoch.shards) > MAX_DICTIONARY_SHARDS:
             yield _excluded(stored, MissingCause.INVALID, _TOO_MANY_SHARDS)
         else:
             joined = with_tables(view, epoch.dataset_id, rollup)
             yield _resolved(epoch.dataset_id, stored, joined, epoch.columns)
+
+
+def _has_served_rows(view: ClusterView, epoch: Epoch) -> bool:
+    serving = view.serving_epoch(epoch.dataset_id)
+    return serving is not None and serving.rows_digest == epoch.rows_digest
 
 
 @lru_cache(maxsize=4096)
