@@ -8,7 +8,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.identity import identity
+from accel_dask.sql.bind.identity import identity, may_add_keys
 from accel_dask.sql.bind.scopes import SelectScope
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.frontends.duckdb.checks import position_of
@@ -85,6 +85,8 @@ def group_keys(group: exp.Expr, scope: SelectScope) -> list[exp.Expr]:
     if group.args.get("all"):
         if group.expressions or scope.select.args.get("qualify"):
             raise NotMergeable("GROUP BY ALL is combined with other keys or with QUALIFY")
+        if may_add_keys(scope):
+            raise NotMergeable("HAVING might add a key to GROUP BY ALL")
         keys = [bare(item) for item in scope.select.expressions if not any(calls_in(item))]
         if any(key.find(exp.Column) for key in keys):  # DuckDB does not group by literals.
             keys = [key for key in keys if not isinstance(key, exp.Literal | exp.Boolean)]

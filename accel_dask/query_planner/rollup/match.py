@@ -43,7 +43,7 @@ from accel_dask.query_planner.rollup.computed import ComputedDimensions
 from accel_dask.query_planner.rollup.conditions import Constants
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.binder import reads_no_columns
-from accel_dask.sql.bind.identity import added_keys
+from accel_dask.sql.bind.identity import may_add_keys
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import (
@@ -312,8 +312,8 @@ class RollupMatch:
         if self._select.args.get("windows") and not self._select.args.get("group"):
             # An aggregate in an unused window would not make the query return groups.
             raise NoMatch("the query uses WINDOW without GROUP BY")
-        if next(added_keys(self._scope), None):
-            raise NoMatch("HAVING adds a column to GROUP BY ALL", "move that condition to WHERE")
+        if may_add_keys(self._scope):
+            raise NoMatch("HAVING might add a key to GROUP BY ALL", "move that condition to WHERE")
 
     def _check_subquery(self, query: exp.Expr) -> None:
         """Record the columns of the SELECT that `query` reads. They must be plain dimensions."""

@@ -12,7 +12,7 @@ from accel_dask.sql.bind.scopes import SelectScope
 from accel_dask.sql.calls import calls_and_columns
 from accel_dask.sql.nodes import bare, unparenthesized
 from accel_dask.sql.printers.names import derived_name
-from accel_dask.sql.tree import ParsedQuery, called
+from accel_dask.sql.tree import ParsedQuery, called, span_of
 
 Identity = tuple[Hashable, ...]
 
@@ -34,21 +34,28 @@ def same_expression(one: exp.Expr, other: exp.Expr, scope: SelectScope) -> bool:
     return all(a == b for a, b in zip_longest(_symbols(one, scope), _symbols(other, scope)))
 
 
-def added_keys(scope: SelectScope) -> Iterator[exp.Column]:
-    """Yield the columns that HAVING adds to the keys of GROUP BY ALL.
+def may_add_keys(scope: SelectScope) -> bool:
+    """Return whether HAVING might add columns to the keys of GROUP BY ALL.
 
-    DuckDB groups by each column that is in neither an aggregate nor a key. The groups therefore
-    change if such a column is replaced with an expression, or if its values are truncated.
+    DuckDB groups by each column that is in neither an aggregate nor a key. It distinguishes more
+    spellings than `identity` does, so only a key with the same text is certain to be recognized.
+    Replacing any column of such a SELECT can change its groups.
     """
-    select = scope.select
+    select, text = scope.select, scope.names.parsed.text
     group, having = select.args.get("group"), select.args.get("having")
     if having is None or group is None or not group.args.get("all"):
-        return
-    items = [*map(bare, select.expressions)]
-    keys = {id(one) for one in having.walk() if any(same_expression(one, x, scope) for x in items)}
-    for node in calls_and_columns(having, keys):
-        if isinstance(node, exp.Column) and scope.resolve(node) is not None:
-            yield node
+        return False
+
+    def is_key(node: exp.Expr, item: exp.Expr) -> bool:
+        if not same_expression(node, item, scope) or any(map(scope.names_other_item, node.walk())):
+            return False
+        one, other = span_of(node), span_of(item)
+        is_copy = one and other and text[slice(*one)] == text[slice(*other)]
+        return bool(is_copy) or type(node) is type(item) is exp.Column
+
+    items = [unparenthesized(bare(item)) for item in select.expressions]
+    keys = {id(node) for node in having.walk() if any(is_key(node, item) for item in items)}
+    return any(map(scope.resolve, calls_and_columns(having, keys)))
 
 
 def notation(node: exp.Expr, scope: SelectScope, parsed: ParsedQuery) -> str | None:

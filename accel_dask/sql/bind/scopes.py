@@ -153,7 +153,7 @@ class SelectScope:
     def __init__(self, select: exp.Select, names: Names, before: exp.Expr | None = None) -> None:
         """Include all sources, or only those that the FROM item `before` can refer to."""
         self.select = select
-        self._names = names
+        self.names = names
         from_ = select.args.get("from_")
         self._nodes = [from_.this] if from_ is not None else []
         self._nodes += [join.this for join in select.args.get("joins") or ()]
@@ -229,7 +229,7 @@ class SelectScope:
         joins = self.select.args.get("joins") or ()
         if not any(join.kind in {"SEMI", "ANTI"} for join in joins):
             return self.resolve(column) is not None
-        key = self._names.bindings.find(column)
+        key = self.names.bindings.find(column)
         return key is not None and key[0] in self.sources
 
     def is_own_alias(self, column: exp.Expr) -> bool:
@@ -247,12 +247,12 @@ class SelectScope:
 
     def column(self, column: exp.Expr) -> Column | None:
         """Return the dataset column that `column` refers to, or None if that is uncertain."""
-        found = self._names.table_column(column)
+        found = self.names.table_column(column)
         return found[1] if found is not None else None
 
     def spelling_of(self, column: exp.Column) -> str:
         """Return DuckDB's result column name for `column`, with its exact letter case."""
-        known = self._names.bindings.columns.get(id(column))
+        known = self.names.bindings.columns.get(id(column))
         return (known[1] if known is not None else self._all).spelling_of(column)
 
     def resolve(self, column: exp.Expr) -> Key | None:
@@ -265,7 +265,7 @@ class SelectScope:
 
     def underlying(self, column: exp.Expr) -> Key | None:
         """Return the result of `resolve`, but for a USING column the column that supplies it."""
-        key, joined = self.resolve(column), self._names.bindings.scopes.get(id(self.select))
+        key, joined = self.resolve(column), self.names.bindings.scopes.get(id(self.select))
         found = joined.unqualified(key[1]) if key and not key[0] and joined else None
         return (found[0].name, found[1]) if found else key
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.identity import added_keys
+from accel_dask.sql.bind.identity import may_add_keys
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key, Source
 from accel_dask.sql.calls import is_aggregate
@@ -53,12 +53,18 @@ class Projection(NamedTuple):
 
 
 def body_of(node: exp.Expr) -> exp.Select | None:
-    """Return the SELECT that a subquery in FROM or a reference to a CTE stands for."""
+    """Return the `query_of` a source if that is a SELECT."""
+    query = query_of(node)
+    return query if isinstance(query, exp.Select) else None
+
+
+def query_of(node: exp.Expr) -> exp.Expr | None:
+    """Return the query that a subquery in FROM or a reference to a CTE stands for."""
     owner = cte_of(node) if isinstance(node, exp.Table) else node
     if not isinstance(owner, exp.Subquery | exp.CTE) or is_recursive(owner):
         return None
     is_plain = has_only(node, "this", "alias") and has_only(owner, "this", "alias")
-    return owner.this if is_plain and isinstance(owner.this, exp.Select) else None
+    return owner.this if is_plain else None
 
 
 def projection_of(
@@ -153,9 +159,7 @@ def can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
     if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
         return False
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
-    if any(map(_cannot_be_parenthesized, clause)):
-        return False
-    if any(column is key for key in added_keys(scope)):
+    if any(map(_cannot_be_parenthesized, clause)) or may_add_keys(scope):
         return False
     if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
         return True
