@@ -237,7 +237,9 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
         if following.kind is _TEXT:
             _check_before_text(lexeme, lexeme.word)
         elif following.text == "(" and lexeme.word and index not in declared:
-            _check_call(lexeme, lexeme.word, lexemes[index - 1].text if index else "")
+            words = [one.word for one in lexemes[max(0, index - 2) : index + 1]]
+            if words[1:] != ["by", "name"] or words[0] not in {"union", "all", "distinct"}:
+                _check_call(lexeme, lexeme.word, lexemes[index - 1].text if index else "")
 
 
 def check_name(name: str) -> None:

@@ -232,6 +232,12 @@ def test_unsupported_sql_is_rejected(sql: str) -> None:
     assert str(refused.value)
 
 
+def test_name_is_a_keyword_only_in_a_union() -> None:
+    gate("SELECT 1 AS x UNION BY NAME (SELECT 2 AS x)")
+    with pytest.raises(UnsupportedQuery):
+        gate("SELECT 1 AS x ORDER BY name(x)")
+
+
 @pytest.mark.parametrize("condition", ["", " IF i.price > 3"])
 def test_list_comprehension_error_names_alternative(condition: str) -> None:
     with pytest.raises((UnsupportedQuery, InvalidQuery), match=r"comprehension.*list_filter\("):

@@ -178,6 +178,7 @@ SEEDS = [
     "SELECT sum(x) FILTER (WHERE x > 1) OVER (PARTITION BY y ORDER BY x ROWS 1 PRECEDING), "
     "{'a': x}, [x, 1][1:2], y[1], x BETWEEN 1 AND 2, NOT x IS NULL, INTERVAL 1 DAY, "
     "DATE '2013-01-01', -x, x // 2, y || 'b' FROM flights f QUALIFY row_number() OVER () = 1",
+    "SELECT x FROM flights UNION ALL BY NAME (FROM airlines)",
     "(SELECT x FROM flights UNION ALL BY NAME FROM airlines) EXCEPT SELECT 1 FROM flights AS t(a, b)",
     "SELECT * EXCLUDE (x) REPLACE (1 AS y), f.*, COUNT(DISTINCT x) FROM flights AS f SEMI JOIN "
     "airlines a ON f.x = a.x POSITIONAL JOIN airlines b ASOF JOIN flights c ON f.x >= c.x",
