@@ -17,7 +17,7 @@ from accel_dask.admin.rollback import rollback_commit
 from accel_dask.metastore.blobs import put_blob
 from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Spread
-from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.epoch import Epoch, StoredEpoch
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import TenantId, WorkerId
 from accel_dask.model.routing import build_routing
@@ -59,7 +59,7 @@ class Site:
         self.world.settle()
         assert self.serving.sequence == days
 
-    def open(self, days: int, first: int = 0) -> None:
+    def open(self, days: int, first: int = 0, stored: StoredEpoch | None = None) -> None:
         world = self.world
         world.declare(self.dataset)
         request = world.request(self.dataset)
@@ -69,7 +69,7 @@ class Site:
         tasks = cut_reusing_served(self._store, world.view, self.dataset, snapshot)
         planned = world.planned(self.dataset, tasks, days)
         digest = put_blob(self._store, encode(planned.plan))
-        world.apply(open_epoch(world.round(), replace(planned, plan_digest=digest)))
+        world.apply(open_epoch(world.round(), replace(planned, plan_digest=digest, stored=stored)))
 
     def step(self, seconds: int = 0) -> None:
         """Advance the clock and let the master take one merge step."""
@@ -151,6 +151,35 @@ def test_a_merge_keeps_the_dictionary_and_builds_only_the_file_of_its_shard(site
     route = build_routing(site.world.view).datasets[site.dataset.dataset_id]
     assert (route.same_rows_as, route.rollup_rows) == (2, ((2,), (2,)))
     assert route.rollups[0].tables[0].shards == tuple(shard.shard_id for shard in route.shards)
+
+
+def test_a_merge_below_the_limit_on_shards_gets_a_dictionary_only_once_it_serves(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accel_dask.model.dimension_tables.MAX_DICTIONARY_SHARDS", 4)
+    site.dataset = replace(site.dataset, rollups=(parse_rollup("a: ; bitstring_agg(n)"),))
+    site.build(site.begin())
+    site.step(301)
+    site.world.settle()
+    rollups = [one.rollup for build in site.world.rollup_builds for one in build.rollups]
+    assert [[len(table.shards) for table in one.tables] for one in rollups] == [[2], [2]]
+
+
+def test_the_shards_of_a_merged_epoch_keep_the_digest_of_their_rows(site: Site) -> None:
+    site.world.keep_epochs = 2
+    site.build(site.begin())
+    site.step(301)
+    site.world.settle()
+    merged = site.serving
+    site.dataset = replace(site.dataset, replicas=2)
+    site.refresh(11)
+    assert site.serving.number > merged.number
+    assert site.serving.rows_digest == merged.rows_digest
+    site.refresh(12)
+    (*_, stored) = site.world.view.stored_epochs(site.dataset.dataset_id)
+    site.open(11, stored=stored)
+    site.world.settle()
+    assert site.serving.rows_digest == merged.rows_digest
 
 
 def test_publish_preempts_merged_epoch_without_failure(site: Site) -> None:

@@ -130,6 +130,7 @@ class World:
     rollup_bytes: int = MIB // 16
     rollup_rows: int = 2
     """The row count of every rollup file. `rollup_bytes` is its size."""
+    keep_epochs: int = 0
     rollup_builds: list[BuildRollups] = field(default_factory=list)
 
     def write(self, *records: Record, delete: Iterable[Path] = ()) -> None:
@@ -187,7 +188,8 @@ class World:
     def round(self) -> Round:
         assert self.token is not None
         ages = self.change_times.observe(self.view, self.now_ns / SECOND, self.busy_hosts)
-        return Round(self.view, self.now_ns + self.ahead_ns, self.settings, self.token, ages)
+        now_ns = self.now_ns + self.ahead_ns
+        return Round(self.view, now_ns, self.settings, self.token, ages, self.keep_epochs)
 
     def decisions(self) -> tuple[Commit, ...]:
         """Return the commits that the master would make now."""

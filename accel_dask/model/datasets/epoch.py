@@ -208,7 +208,7 @@ class Epoch:
     Earlier shard merges created those epochs, so each of them has exactly this epoch's rows.
     """
     merged_rows: str = ""
-    """The `rows_digest` of the epoch `same_rows_as`, if a merge created this epoch."""
+    """The `rows_digest` of the published epoch, if a merge has created this epoch's shards."""
     restored_from: EpochNumber | None = None
     """The number of the `StoredEpoch` from which a rollback created this epoch, or None."""
     busy_hosts: tuple[WorkerId, ...] = ()
@@ -237,8 +237,7 @@ class Epoch:
     @property
     def rows_digest(self) -> str:
         """A hash that identifies the epoch's rows. Merging shards does not change it."""
-        inherited = self.merged_rows if self.same_rows_as is not None else ""
-        return inherited or digest([shard.shard_id for shard in self.shards])[:32]
+        return self.merged_rows or digest([shard.shard_id for shard in self.shards])[:32]
 
     @property
     def dataset_id(self) -> DatasetId:
@@ -306,6 +305,7 @@ class StoredEpoch:
     rows: int | None
     """The row count, or None if it is unknown because of cold shards."""
     plan_digest: str
+    merged_rows: str = ""
     rollup_keys: tuple[str, ...] = ()
     """The `rollup_key` of each rollup that had files."""
     restriction: str

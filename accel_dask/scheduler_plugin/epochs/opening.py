@@ -312,6 +312,8 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
             view, updated, planned, view.placement(serving.dataset_id, serving.number)
         )
         return _nothing_new(round_, planned.request, updated)
+    if serving is not None and _has_same_shards(serving, epoch):
+        epoch = replace(epoch, merged_rows=serving.merged_rows)
     rejected = standing_rejection(view, dataset) if planned.request.requested_by == POLLER else None
     if rejected is not None and rejected.snapshot_id == epoch.snapshot_id:
         return refuse(round_, planned.request, SnapshotRejected(rejected.reason), planned)
@@ -363,6 +365,7 @@ def _restored(epoch: Epoch, stored: StoredEpoch, plan: LoadPlan) -> Epoch:
     epoch = replace(
         epoch,
         restored_from=stored.number,
+        merged_rows=stored.merged_rows,
         served_from=stored.served_from,
         declaration=stored.declaration,
         row_filter=plan.tasks[0].row_filter,
@@ -615,8 +618,12 @@ def _is_same(serving: Epoch, epoch: Epoch) -> bool:
         and serving.columns == epoch.columns
         and serving.replicas == epoch.replicas
         and (serving.cold, serving.hot_shards) == (epoch.cold, epoch.hot_shards)
-        and [s.shard_id for s in serving.shards] == [s.shard_id for s in epoch.shards]
+        and _has_same_shards(serving, epoch)
     )
+
+
+def _has_same_shards(one: Epoch, other: Epoch) -> bool:
+    return [s.shard_id for s in one.shards] == [s.shard_id for s in other.shards]
 
 
 def _can_stay(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:

@@ -63,6 +63,7 @@ def _stored(round_: Round, epoch: Epoch, restriction: str) -> StoredEpoch:
         sequence=epoch.sequence,
         rows=None if None in rows else sum(filter(None, rows)),
         plan_digest=epoch.plan_digest,
+        merged_rows=epoch.merged_rows,
         rollup_keys=tuple(one.key for one in record.rollups if one.files) if record else (),
         restriction=restriction,
         declaration=epoch.declaration,

@@ -17,7 +17,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.measures.bitmaps import MAX_DICTIONARY_SHARDS, with_dictionary
 from accel_dask.model.datasets.rollup import resolve_rollups, rollup_key, rollup_table
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.dimension_tables import with_tables
+from accel_dask.model.dimension_tables import dimension_table, with_tables
 from accel_dask.model.ids import DatasetId, WorkerId
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_files import awaited_shards, rollup_room
@@ -129,7 +129,7 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
     The rollups have no files yet.
     """
     names: set[str] = set()
-    excess = excess_rollups(view, dataset.tenant)
+    excess, serving = excess_rollups(view, dataset.tenant), view.serving_epoch(epoch.dataset_id)
     for number, rollup in enumerate(dataset.all_rollups):
         if folded(rollup.name) in names:
             continue
@@ -140,18 +140,13 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
         has_dictionary = with_dictionary(rollup.measures)
         if reason := excess.get((dataset.name, number)):
             yield _excluded(stored, MissingCause.TOO_MANY_FILES, reason)
-        elif has_dictionary and not _has_served_rows(view, epoch):
+        elif has_dictionary and (serving is None or serving.rows_digest != epoch.rows_digest):
             continue  # All of its files must be rebuilt, which would delay the publish.
-        elif has_dictionary and len(epoch.shards) > MAX_DICTIONARY_SHARDS:
+        elif has_dictionary and not dimension_table(view, epoch.dataset_id, epoch.dataset):
             yield _excluded(stored, MissingCause.INVALID, _TOO_MANY_SHARDS)
         else:
             joined = with_tables(view, epoch.dataset_id, rollup)
             yield _resolved(epoch.dataset_id, stored, joined, epoch.columns)
-
-
-def _has_served_rows(view: ClusterView, epoch: Epoch) -> bool:
-    serving = view.serving_epoch(epoch.dataset_id)
-    return serving is not None and serving.rows_digest == epoch.rows_digest
 
 
 @lru_cache(maxsize=4096)
