@@ -108,7 +108,10 @@ class Function:
     returns_rows: bool = False
     """Whether a call can produce several rows, as `unnest` does."""
     in_measures: tuple[tuple[Type, ...], ...] = ()
-    """The argument types with which a rollup's measures and dimensions may call the function."""
+    """The argument types with which a rollup's measures and dimensions may call the function.
+
+    `SOME_DECIMAL` stands for every decimal.
+    """
     fallback: Portable | None = None
     """The spellings for fallback engines. `fallback/calls.py` compiles more complex calls."""
 

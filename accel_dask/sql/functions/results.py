@@ -113,7 +113,16 @@ def magnitude(arguments: Sequence[Type]) -> Type:
 
 
 def rounded(arguments: Sequence[Type]) -> Type:
-    """Return the type of `round` or `trunc`."""
+    """Return the type of `round`, which adds a digit if 95 can become 100."""
+    kind, places = cut(arguments), arguments[-1].literal
+    if kind.kind is Kind.DECIMAL and kind.name and not arguments[0].scale and arguments[1:]:
+        carries = isinstance(places, int) and -kind.precision <= places < 0
+        return types.decimal(min(kind.precision + carries, types.MAX_DIGITS), 0)
+    return kind
+
+
+def cut(arguments: Sequence[Type]) -> Type:
+    """Return the type of `trunc`."""
     value, places = arguments[0], arguments[1].literal if arguments[1:] else 0
     if value.kind is Kind.DECIMAL:
         is_known = value.name and isinstance(places, int)
@@ -125,7 +134,7 @@ def rounded(arguments: Sequence[Type]) -> Type:
 
 def whole(arguments: Sequence[Type]) -> Type:
     """Return the type of `floor` or `ceil`."""
-    return types.DOUBLE if arguments[0].kind is Kind.INTEGER else rounded(arguments)
+    return types.DOUBLE if arguments[0].kind is Kind.INTEGER else cut(arguments)
 
 
 def average(arguments: Sequence[Type]) -> Type:

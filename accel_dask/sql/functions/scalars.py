@@ -26,6 +26,7 @@ from accel_dask.sql.types import (
     INTERVAL,
     JSON,
     NUMBER,
+    SOME_DECIMAL,
     TIME,
     TIMESTAMP,
     TIMESTAMPTZ,
@@ -44,6 +45,8 @@ _clock = partial(_times, volatility=Volatility.CLOCK)
 _nested = partial(rows, Group.NESTED)
 _others = partial(rows, Group.OTHERS)
 _OF_DOUBLE: Final = ((DOUBLE,),)
+_OF_FRACTION: Final = (*_OF_DOUBLE, (SOME_DECIMAL,))
+_ROUNDED: Final = (*_OF_FRACTION, (DOUBLE, INTEGER), (SOME_DECIMAL, INTEGER))
 _OF_STRING: Final = ((VARCHAR,),)
 _OF_STRINGS: Final = ((VARCHAR, VARCHAR),)
 _TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
@@ -77,11 +80,11 @@ SCALAR_ROWS: Final = (
     *_numbers("exp ln log10 sqrt", DOUBLE, in_measures=_OF_DOUBLE),
     *_numbers("pow/power", DOUBLE, in_measures=((DOUBLE, DOUBLE),)),
     *_numbers("abs", results.magnitude),
-    *_numbers("ceil/ceiling floor", results.whole, in_measures=_OF_DOUBLE),
-    *_numbers("round", results.rounded, in_measures=((DOUBLE,), (DOUBLE, INTEGER))),
+    *_numbers("ceil/ceiling floor", results.whole, in_measures=_OF_FRACTION),
+    *_numbers("round", results.rounded, in_measures=_ROUNDED),
     *_numbers("round_even/roundbankers", lambda kinds: DOUBLE if kinds[0] == DOUBLE else NUMBER,
         in_measures=((DOUBLE, INTEGER),)),
-    *_numbers("trunc", results.rounded, leakproof=(BIGINT, DOUBLE), in_measures=_OF_DOUBLE),
+    *_numbers("trunc", results.cut, leakproof=(BIGINT, DOUBLE), in_measures=_ROUNDED),
     *_numbers("add", results.operator("+")),
     *_numbers("subtract", results.operator("-")),
     *_numbers("multiply", results.operator("*")),

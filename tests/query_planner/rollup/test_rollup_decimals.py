@@ -1,5 +1,6 @@
 """Tests rollups of tables whose numbers all have 38 digits, as some warehouses export them."""
 
+# ruff: noqa: E501 - one statement per line
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -42,7 +43,7 @@ def gateway() -> Iterator[PlanningGateway]:
         ("count(DISTINCT customer), count(DISTINCT visitor) FROM sales", "bitmaps"),
         ("store, median(price) FROM sales GROUP BY 1", "counts"),
         ("store, quantile_cont(price, [0, 0.25, 0.3333, 0.917]) FROM sales GROUP BY 1", "counts"),
-        ("percentile_cont(0.75) WITHIN GROUP (ORDER BY price DESC) FROM sales GROUP BY store", "counts"),  # noqa: E501
+        ("percentile_cont(0.75) WITHIN GROUP (ORDER BY price DESC) FROM sales GROUP BY store", "counts"),
     ],
 )  # fmt: skip
 def test_rollup_gives_duckdbs_result(gateway: PlanningGateway, sql: str, rollup: str) -> None:
@@ -50,6 +51,23 @@ def test_rollup_gives_duckdbs_result(gateway: PlanningGateway, sql: str, rollup:
     found, expected = world.relation(plan), world.plain.sql(f"SELECT {sql}")
     assert plan.datasets[0].rollup == rollup
     assert (found.types, sorted(found.fetchall())) == (expected.types, sorted(expected.fetchall()))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "round(price * 1.19, 2)", "round(price)", "round(price, -1)", "round(price, 5)", "floor(-price)",
+        "ceil(price)", "trunc(price, 1)", "round(price::DECIMAL(3, 0), -1)", "trunc(price::DECIMAL(3, 0), -1)",
+        "round(price::DECIMAL(3, 0), -4)",
+    ],
+)  # fmt: skip
+def test_rounded_decimal_is_a_measure_and_a_dimension(value: str) -> None:
+    rollups = {"sales": [f"rounded: {value}; sum({value})"]}
+    sql = f"SELECT {value} AS k, sum({value}) AS n FROM sales GROUP BY 1 ORDER BY 1"
+    with planning_gateway(1, rollups) as gateway:
+        plan = gateway.plan(sql)
+        assert plan.datasets[0].rollup == "rounded"
+        assert gateway.world.run(plan) == gateway.world.expected(sql)
 
 
 @pytest.mark.parametrize(

@@ -175,6 +175,7 @@ def test_types_pass_through_queries(database: duckdb.DuckDBPyConnection) -> None
         "SELECT i8 + i64 AS x, x * d4 FROM t",
         "SELECT s AS i8, i8 FROM t",
         "SELECT s.upper() FROM t",
+        *(f"SELECT round(i8::DECIMAL(3, 0), {places}) FROM t" for places in (0, -1, -3, -4)),
     ]
     found = compare(database, statements)
     assert [sql for sql in statements if not found[sql].name] == []

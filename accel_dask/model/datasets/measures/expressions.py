@@ -357,9 +357,11 @@ def _by_signature(node: Expression) -> tuple[Type, list[str]]:
         operands = tuple(cast(one, DOUBLE) if one.type.is_number else one for one in operands)
     kinds, keys = tuple(one.type for one in operands), [one.key for one in operands]
     signatures = row.in_measures if row else [_SIGNATURES.get(node.operator)]
-    if kinds not in signatures or "NULL" in keys:
+    general = tuple(types.SOME_DECIMAL if one.kind is Kind.DECIMAL else one for one in kinds)
+    is_listed = general in signatures and "NULL" not in keys
+    if not is_listed or not (kind := row.result_of(kinds) if row else BOOLEAN).name:
         raise _unsupported(node.operator, node.operands)
-    return row.result_of(kinds) if row else BOOLEAN, keys
+    return kind, keys
 
 
 def _unsupported(name: str, operands: Sequence[Expression]) -> UnsupportedExpression:
