@@ -7,14 +7,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
-from sqlglot import exp
-
 from accel_dask.errors import QueryError
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import quoted_text
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import extremum_of
+from accel_dask.query_planner.regrouping import aggregated_branches, merged_aggregates
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
@@ -64,14 +63,14 @@ def bound_statement(
     return names
 
 
-def with_ctes_repeated(names: Names, context: PlanContext) -> Names:
-    """Return a bound statement in which each SELECT that aggregates a CTE reads the CTE's tables.
+def flattened(names: Names, context: PlanContext) -> Names:
+    """Return the form of a bound statement in which the most aggregates read tables directly.
 
-    These SELECTs can read rollups. Without rollups, they can take twice as long as the original.
+    It has a copy of a CTE for each SELECT that aggregates the CTE, and the changes of `regrouping`.
+    This form can read more rollups. Without rollups, it can be much slower than the original.
     """
-    if not names.parsed.find_all(exp.CTE):
-        return names
-    return pulled_up(names, context.tenant, context.quota, context.routing, repeats=True)
+    rules = merged_aggregates, aggregated_branches
+    return pulled_up(names, context.tenant, context.quota, context.routing, rules, repeats=True)
 
 
 class StatisticsParameters(NamedTuple):

@@ -29,7 +29,7 @@ from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.binding import (
     StatisticsParameters,
     bound_statement,
-    with_ctes_repeated,
+    flattened,
     with_statistics,
 )
 from accel_dask.query_planner.distribute.advice import Advice, advise
@@ -96,8 +96,8 @@ _WithStatistics = tuple["CompiledQuery", StatisticsParameters]
 def _compiled(
     names: Names, context: PlanContext, statistics: _WithStatistics | None = None
 ) -> CompiledQuery:
-    repeated = with_ctes_repeated(names, context)
-    return CompiledQuery(names, None if repeated is names else CompiledQuery(repeated), statistics)
+    flat = flattened(names, context)
+    return CompiledQuery(names, None if flat is names else CompiledQuery(flat), statistics)
 
 
 class NeedsWholeStatement(Exception):
@@ -141,12 +141,12 @@ class CompiledQuery:
     def __init__(
         self,
         names: Names,
-        repeated: CompiledQuery | None = None,
+        flat: CompiledQuery | None = None,
         statistics: _WithStatistics | None = None,
     ) -> None:
-        """Compile `names`, given the compilations of `with_ctes_repeated` and `with_statistics`."""
-        self._repeated, self._statistics = repeated, statistics
-        others = filter(None, [repeated, statistics and statistics[0]])
+        """Compile `names`, given the compilations of `flattened` and `with_statistics`."""
+        self._flat, self._statistics = flat, statistics
+        others = filter(None, [flat, statistics and statistics[0]])
         self.nodes: Final[int] = len(names.parsed.nodes) + sum(one.nodes for one in others)
         """The size of the syntax trees."""
         workarounds, self._reasons = workaround_edits(names)
@@ -248,11 +248,11 @@ class CompiledQuery:
         reading = self.reading(pruned, arguments, context, compile_lock)
         assert isinstance(reading, _Reading)
         # EXPLAIN and the advisor examine the form of the statement that can read the most rollups.
-        examined, found = self._repeated or self, reading
+        examined, found = self._flat or self, reading
         if examined is not self and (others := examined.routes(context)):
-            repeats, _ = examined.scans(others, arguments, context)
-            found = cast("_Reading", examined.reading(repeats, arguments, context, compile_lock))
-            if found.base_rows < reading.base_rows and found.chosen:
+            scans, _ = examined.scans(others, arguments, context)
+            found = cast("_Reading", examined.reading(scans, arguments, context, compile_lock))
+            if found.chosen and (found.base_rows, found.rows) < (reading.base_rows, reading.rows):
                 with suppress(LimitExceeded):
                     return examined.plan(sql, arguments, others, context, compile_lock)
         if self.assumptions.violated_by(arguments.values):

@@ -47,6 +47,7 @@ REWRITES = {
     "rewrites/session: session values": r"'acme' AS VARCHAR\) AS u",
     "rewrites/inlining: the condition of a subquery": r'"wrapped"\."fee" > ',
     "rewrites/pull_up: a subquery that is pulled up": r'max\("wrapped"\."region"\)',
+    "regrouping: partial aggregates of a union": r"AS accel_parts",
     "rewrites/constant_columns: a time from a CTE": r"> \(DATE '2000-01-01'\)",
     "rewrites/implied_periods: the bounds of a list": r"<= CAST\('2026-03-09' AS DATE\)",
     "rewrites/min_max: a maximum from statistics": r"min or max is read from statistics",
@@ -277,6 +278,18 @@ def test_twins_agree_on_subqueries_that_are_pulled_up(twins: Twins) -> None:
     assert not findings.differences, "\n".join(findings.differences)
     applied = {name.partition(":")[0] for name, _ in findings.rewrites}
     assert applied >= {"rewrites/inlining", "rewrites/pull_up"}
+
+
+def test_twins_agree_on_grouped_subqueries_and_unions(twins: Twins) -> None:
+    statements = (
+        "SELECT {0}, sum(n) AS n FROM (SELECT region, id, count(*) AS n FROM visits GROUP BY 1, 2) s GROUP BY 1",  # noqa: E501
+        "SELECT count(*) AS n FROM (SELECT DISTINCT {0} FROM visits) s WHERE {0}::INTEGER > 0",
+        "SELECT {0}, max(fee) AS m FROM (SELECT region, fee FROM visits UNION ALL SELECT region, fee FROM visits) s GROUP BY 1",  # noqa: E501
+    )
+    names = ("region", "diagnosis", "email")
+    findings = compare(twins, requests_for(sql.format(n) for sql in statements for n in names))
+    assert not findings.differences, "\n".join(findings.differences)
+    assert "regrouping" in {name.partition(":")[0] for name, _ in findings.rewrites}
 
 
 def test_twins_agree_on_shared_ctes_constants_and_correlated_subqueries(twins: Twins) -> None:

@@ -233,6 +233,11 @@ KINDS: Final = {
         "SELECT max(total) AS best FROM (SELECT date_trunc('day', ts), sum(price) AS total "
         "FROM sales WHERE {when} GROUP BY 1)"
     ),
+    "regrouped": "SELECT count(*) AS n FROM (SELECT DISTINCT customer FROM sales WHERE {when}) s",
+    "union": (
+        "SELECT count(*) AS n, sum(price) AS total FROM (SELECT price FROM sales WHERE {when} "
+        "UNION ALL SELECT price FROM sales WHERE {when} AND channel = 'web') s"
+    ),
 }
 """A tile for each kind of query that a rollup can serve."""
 _PAGE: Final = (
@@ -244,7 +249,7 @@ PAGE_ROLLUPS: Final = tuple(
     parse_rollup(f"{name}: date_trunc('day', ts), channel, {rest}")
     for name, rest in {
         "kinds": "payload->>'kind'; count(*), avg(date_diff('minute', ts, shipped))",
-        "customers": "; bitstring_agg(customer, 0, 499)",
+        "customers": "; bitstring_agg(customer, 0, 499), count(customer)",
         "logins": "; bitstring_agg(login)",
         "quantities": "quantity, price > 12.5; count(*)",
         "regions": "stores[store = store].region; sum(price)",
@@ -256,6 +261,7 @@ ROLLUP_OF: Final = {
     "guarded filter": "quantities",
     "stored condition": "quantities",
     "distinct": "customers",
+    "regrouped": "customers",
     "dictionary": "logins",
     "percentile": "quantities",
     "attribute": "regions",

@@ -62,6 +62,7 @@ _GRAMMAR: Final = {
         dpm SELECT {measure} AS a FROM (SELECT * FROM {table} t ORDER BY day) t WHERE {filter}
         dpm SELECT k, a FROM (SELECT {key} AS k, {measure} AS a FROM {table} t WHERE {period} GROUP BY 1) s WHERE abs(length(concat(k, 'x'))) > 0
         dpm WITH b AS (SELECT * FROM visits t WHERE {period}) SELECT {stored} AS a FROM b UNION ALL SELECT {stored} FROM b
+        dpm SELECT max(fee) AS m FROM (SELECT fee FROM visits t WHERE {period} UNION ALL SELECT fee FROM visits) s
         d   SELECT {measure} FROM {table} t UNION ALL SELECT max(n) + 1 FROM shared ORDER BY max(n) + 1
         d   SELECT day, max({value}) AS v FROM spread t GROUP BY day
         d   SELECT fee + 1 AS g FROM spread t WHERE g > (SELECT avg(fee) FROM spread) + {count}

@@ -44,14 +44,16 @@ class Aggregate:
     """Whether additional grouping keys would make the partial results wrong or too large."""
 
 
-def aggregate_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Aggregate | None:
+def aggregate_of(
+    call: exp.Expr, type_of: Callable[[exp.Expr], Type], *, exports_states: bool = True
+) -> Aggregate | None:
     """Split the aggregate `call` as its row in the function table prescribes, or return None."""
     row, arguments = row_of(call), plain_arguments(call)
     if row is None or arguments is None:
         return None
     nodes, suffix = _filtered(call)
     kind = type_of(arguments[0]) if arguments else UNKNOWN
-    if signature := _signature(row, kind, arguments):
+    if exports_states and (signature := _signature(row, kind, arguments)):
         part, state = f"{{call}}{suffix} EXPORT_STATE", f"'{called(nodes['call'])}', {signature}"
         return Aggregate((part,), nodes, "finalize(combine_aggr({0}))", state, row.is_sketch)
     if row.partial is None or not row.partial.accepts(kind):

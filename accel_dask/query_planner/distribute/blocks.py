@@ -63,10 +63,9 @@ from accel_dask.sql.rewrites.clock import reads_clock
 from accel_dask.sql.tree import called
 
 _CLAUSE_LIST: Final = """
-distinct expressions from_ group having joins limit offset order qualify where
+distinct expressions from_ group having joins limit offset order qualify where with_
 """
-_CLAUSES: Final = frozenset(_CLAUSE_LIST.split())
-_BLOCK_CLAUSES: Final = _CLAUSES | {"with_"}
+_BLOCK_CLAUSES: Final = frozenset(_CLAUSE_LIST.split())
 _SOURCE_CLAUSES: Final = _BLOCK_CLAUSES | {"windows"}
 _NOT_DISTRIBUTABLE: Final = (
     exp.Unnest,
@@ -177,7 +176,7 @@ class BlockReader:
             NotMergeable: If the SELECT cannot be computed in this way.
         """
         select = scope.select
-        self._check_clauses(scope, _CLAUSES - {"qualify"})
+        self._check_clauses(scope, _BLOCK_CLAUSES - {"qualify"})
         self._check_whole(scope, parts := [*source_parts(select), *select.expressions])
         check_repeatable(parts)
         calls = [call for part in value_parts(select) for call in calls_in(part)]

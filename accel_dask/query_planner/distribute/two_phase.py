@@ -7,6 +7,7 @@ by the aggregate's argument too, and so returns each value once, with its count 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from sqlglot import exp
@@ -35,6 +36,7 @@ from accel_dask.sql.calls import (
     is_aggregate,
     without_filter,
 )
+from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.functions.table import GROUPING_FUNCTIONS
 from accel_dask.sql.nodes import bare, clauses_of, own_nodes, unparenthesized
@@ -61,18 +63,21 @@ class TwoPhaseAggregation:
         name_of: Callable[[str, str], str] = lambda name, _: name,
         *,
         has_values_apart: Callable[[exp.Expr], bool] = lambda _: False,
+        exports_states: bool = True,
     ) -> None:
         """Split the SELECT of `scope`, whose grouping keys are `grouping`.
 
         `text` prints the expressions of the partial query. `name_of` returns the name of a column,
         given a default name and the column's SQL. `has_values_apart` returns whether no value of an
-        expression occurs in two of the subsets.
+        expression occurs in two of the subsets. Without `exports_states`, each partial result is
+        an ordinary aggregate.
 
         Raises:
             NotMergeable: If an expression cannot be computed from partial results.
         """
         self._scope, self._grouping, self._text, self._names = scope, grouping, text, names
         self._name_of, select = name_of, scope.select
+        self._split = partial(aggregate_of, type_of=names.type_of, exports_states=exports_states)
         self._has_sets = has_sets(select.args.get("group"))
         self._notations = [
             (key, notation(key, scope, text.parsed)) for key in grouping if self._has_sets
@@ -132,7 +137,7 @@ class TwoPhaseAggregation:
         for number, call in enumerate(calls):
             # Distinct counts can be added only if the partial query has exactly the user's groups.
             phases = None if self._has_sets else added_count(call, has_values_apart)
-            if phases := phases or aggregate_of(call, self._names.type_of):
+            if phases := phases or self._split(call):
                 self._add_partials(call, f"{PARTIAL}{number}", phases)
                 needs_whole_groups |= phases.needs_whole_groups
                 continue
@@ -152,9 +157,9 @@ class TwoPhaseAggregation:
         pieces, columns = {key: self._sql(node) for key, node in phases.nodes.items()}, []
         for key in pieces.keys() & {"x", "y"}:  # A template can apply an operator to an argument.
             if not isinstance(phases.nodes[key], exp.Column):
-                pieces[key] = f"({pieces[key]})"
+                pieces[key] = Sql("({})", pieces[key])
         for number, template in enumerate(phases.parts):
-            sql = template.format(**pieces)
+            sql = Sql(template, **pieces)
             column = self._name_of(name + f"_{number}" * (len(phases.parts) > 1), sql)
             columns.append(column)
             self.partials[column] = sql
@@ -168,7 +173,7 @@ class TwoPhaseAggregation:
             return argument
         name, percentile = called(function_of(call)), percentile_of(call, self._names.type_of)
         inner = calls_and_columns(percentile.row) if percentile and percentile.row else []
-        if percentile is None or not all(aggregate_of(one, self._names.type_of) for one in inner):
+        if percentile is None or not all(map(self._split, inner)):
             raise NotMergeable(f"{name} needs all rows at once")
         if not percentile.accepts(kind := self._names.type_of(percentile.value)):
             what = f"the type {kind.abbreviated}" if kind.name else "an unknown type"

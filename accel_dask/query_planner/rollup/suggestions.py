@@ -33,7 +33,7 @@ from accel_dask.model.rollup_workload import RollupRequirement, content_of
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.binding import bound_statement, with_ctes_repeated, with_statistics
+from accel_dask.query_planner.binding import bound_statement, flattened, with_statistics
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import unix_columns, value_range
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
@@ -72,7 +72,7 @@ def requirements_of(sql: str, context: PlanContext) -> tuple[TableRequirement, .
     try:
         names = bound_statement(Statement(sql), context)
         found = with_statistics(names, context)
-        names = with_ctes_repeated(found[0] if found else names, context)
+        names = flattened(found[0] if found else names, context)
         routes = resolve(names.parsed, context.tenant, context.routing)
     except AccelError:
         return ()

@@ -297,8 +297,8 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
 def _check(select: exp.Select, names: Names, start: int, end: int) -> None:
     """Check that each result row depends on one group only. `start` and `end` span the source."""
     parsed = names.parsed
-    if opaque_part(select) or not names.bindings.is_complete:
-        raise NotMergeable("the query has a collation, or columns that cannot be listed")
+    if select.args.get("with_") or opaque_part(select) or not names.bindings.is_complete:
+        raise NotMergeable("the query has WITH, a collation, or columns that cannot be listed")
     if not parsed.calls.keys().isdisjoint(["approx_quantile", "approx_top_k"]):
         raise NotMergeable("the result of an aggregate depends on how the rows are divided")
     if parsed.series or any(not start <= mark.start < end for mark in parsed.marks):

@@ -9,7 +9,7 @@ subquery is removed first, if no aggregate depends on the order of the rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from typing import Final
 
@@ -63,17 +63,28 @@ class Unsafe(Exception):
     """Raised if pulling up a subquery might change the statement's meaning."""
 
 
+Rule = Callable[[exp.Select, exp.Expr, Names], list[Edit]]
+"""Returns edits for an aggregating SELECT and one of its sources, or raises `Unsafe`."""
+
+
 def pulled_up(
-    names: Names, tenant: TenantId, quota: Quota, routing: RoutingTable, *, repeats: bool = False
+    names: Names,
+    tenant: TenantId,
+    quota: Quota,
+    routing: RoutingTable,
+    rules: Sequence[Rule] = (),
+    *,
+    repeats: bool = False,
 ) -> Names:
     """Return the statement with the simple subqueries of its aggregating SELECTs pulled up.
 
     DuckDB reads the tables of a CTE only once, unless the CTE is NOT MATERIALIZED. Such a CTE is
-    pulled up into several SELECTs only if `repeats` is true.
+    pulled up into several SELECTs only if `repeats` is true. Further `rules` can prepare a subquery
+    for being pulled up.
     """
     with suppress(QueryError):  # The new statement can exceed a limit of the gate.
         for _ in range(_MAX_SUBQUERIES):
-            if (edits := next(_alternatives(names, repeats), None)) is None:
+            if (edits := next(_alternatives(names, rules, repeats), None)) is None:
                 break
             names = edited(names, edits, tenant, quota, routing)
     return names
@@ -87,7 +98,7 @@ def edited(
     return bound(parsed, resolve(parsed, tenant, routing), has_definitions=names.has_definitions)
 
 
-def _alternatives(names: Names, repeats: bool) -> Iterator[list[Edit]]:
+def _alternatives(names: Names, rules: Sequence[Rule], repeats: bool) -> Iterator[list[Edit]]:
     """Yield the edits for each subquery that can be pulled up."""
     selects = names.parsed.find_all(exp.Select)
     for select in selects if selects[1:] and names.bindings.is_complete else ():
@@ -104,6 +115,9 @@ def _alternatives(names: Names, repeats: bool) -> Iterator[list[Edit]]:
                         or _unsorted(select, body, names)
                         or _edits(select, clause.this, body, names)
                     )
+            for rule in rules:
+                with suppress(Unsafe):
+                    yield rule(select, clause.this, names)
 
 
 def _hoisted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
@@ -142,7 +156,7 @@ def _unsorted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
     if order is None or not has_only(body, "expressions", "from_", "joins", "where", "order"):
         return []
     ctes = (one.parent for one in bodies if isinstance(one.parent, exp.CTE))
-    require(all(_references(cte, names.parsed) == 1 for cte in ctes))
+    require(all(references(cte, names.parsed) == 1 for cte in ctes))
     require(all(_is_valid_key(key.this, body, names) for key in order.expressions))
     require(_ignores_order(select) and not is_part_of_name(select))
     require(not any(map(calls_in, body.expressions)))
@@ -173,10 +187,11 @@ def _ignores_order(select: exp.Select) -> bool:
 def _is_shared(owner: exp.Expr | None, parsed: ParsedQuery) -> bool:
     """Return whether `owner` is a CTE that DuckDB evaluates once for several references."""
     is_inlined = owner is None or owner.args.get("materialized") is False
-    return not is_inlined and _references(owner, parsed) > 1
+    return not is_inlined and references(owner, parsed) > 1
 
 
-def _references(cte: exp.Expr | None, parsed: ParsedQuery) -> int:
+def references(cte: exp.Expr | None, parsed: ParsedQuery) -> int:
+    """Return the number of references to `cte`."""
     return sum(cte_of(table) is cte for table in parsed.find_all(exp.Table))
 
 
@@ -273,7 +288,7 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
         if on
         else where_edits(select, found.conditions, text)
     )
-    return [*edits, *_removal(body.parent, text)] if isinstance(body.parent, exp.CTE) else edits
+    return [*edits, *cte_removal(body.parent, text)] if isinstance(body.parent, exp.CTE) else edits
 
 
 def _left_join_condition(node: exp.Expr) -> exp.Expr | None:
@@ -387,10 +402,10 @@ def name_edits(
         yield Edit(start=end, end=end, replacement=Sql(" AS {}", identifier(name)))
 
 
-def _removal(cte: exp.CTE, text: SplicedText) -> list[Edit]:
+def cte_removal(cte: exp.CTE, text: SplicedText) -> list[Edit]:
     """Return the edit that removes `cte`, or none if the CTE still has another reference."""
     parsed, clause, index = text.parsed, cte.parent, cte.index or 0
-    is_last = _references(cte, parsed) == 1
+    is_last = references(cte, parsed) == 1
     for table in cte.this.find_all(exp.Table):  # Another CTE could hide a table of the body.
         alike = (one for one in parsed.find_all(exp.CTE) if folded(one.alias) == folded(table.name))
         require(table.db or all((one is cte and is_last) or one is cte_of(table) for one in alike))
