@@ -7,7 +7,7 @@ without rollups, so the planner keeps the original too.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from sqlglot import exp
@@ -15,6 +15,7 @@ from sqlglot import exp
 from accel_dask.query_planner.distribute.blocks import BlockReader
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
+    from_clauses,
     sort_elements,
     value_parts,
 )
@@ -39,8 +40,14 @@ from accel_dask.sql.nodes import (
     opaque_part,
     unparenthesized,
 )
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
-from accel_dask.sql.rewrites.inlining import body_of, projection_of, query_of, where_offset
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
+from accel_dask.sql.rewrites.inlining import (
+    body_of,
+    outer_sort_keys,
+    projection_of,
+    query_of,
+    where_offset,
+)
 from accel_dask.sql.rewrites.pull_up import (
     Unsafe,
     cte_removal,
@@ -51,11 +58,14 @@ from accel_dask.sql.rewrites.pull_up import (
     required_span,
 )
 from accel_dask.sql.tree import Edit, is_fixed_number
-from accel_dask.sql.types import UUID, Kind
+from accel_dask.sql.types import BIGINT, MAX_DIGITS, UUID, Kind, decimal
 
 _MAX_BRANCHES: Final = 5
+_MAX_PARTIALS: Final = 64
+"""These limit the time to compile, because the statement is bound again for each branch."""
 _EXACT_KEYS: Final = frozenset([Kind.BOOLEAN, Kind.DECIMAL, Kind.ENUM, Kind.INTEGER, Kind.TEXT])
 """Equal values of these kinds are identical, unlike 0.0 and -0.0 or one month and 30 days."""
+_NUMERIC: Final = decimal(MAX_DIGITS, 0)
 _MERGED_BY: Final = {"count": "sum", "count_star": "sum", "sum": "sum", "min": "min", "max": "max"}
 
 
@@ -68,79 +78,87 @@ def merged_aggregates(select: exp.Select, node: exp.Expr, names: Names) -> list[
     body = body_of(node)
     if body is None or not clauses_of(body, "group", "distinct") or select.args.get("joins"):
         raise Unsafe
-    text, scope = _text(names), SelectScope(select, names)
-    groups = _Groups(body, names.bindings.sources[id(node)], names)
-    grouped = [groups.column(key) for key in _keys(scope)]
+    scope, groups = SelectScope(select, names), _Groups(body, node, names)
+    grouped = [groups.position(key) for key in _grouping_keys(scope)]
     calls = [call for part in value_parts(select) for call in calls_in(part)]
     require(calls or select.args.get("group"))
-    edits, settled = list[Edit](), {*names.bindings.item_names}
+    edits, values, merged = list[Edit](), dict[int, str](), set[int]()
     for call in calls:
         row, arguments = row_of(call), plain_arguments(call)
-        name = groups.column(arguments[0]) if arguments else ""
+        position = groups.position(arguments[0]) if arguments else None
         is_idempotent = row and arguments and row.ignores_duplicates
-        if row and arguments and name and name not in groups.keys:
-            groups.ungroup(name, row.name)
-            settled.add(id(unparenthesized(arguments[0])))
-        elif not (is_idempotent or distinct_argument(without_filter(call))):
+        if row and arguments and position is not None and position not in groups.key_at:
+            values[position] = groups.row_value(groups.items[position], row.name)
+            merged.add(id(unparenthesized(arguments[0])))
+        elif is_idempotent or distinct_argument(without_filter(call)):
+            continue  # It does not matter how often each key occurs.
+        else:
             edits.append(replacing(call, groups.count(call, grouped)))
+    # Anywhere else, the SELECT can use only the keys, which are the same for the rows.
     for part in (*value_parts(select), *clauses_of(select, "where", "group")):
         require(not part.find(exp.Query))
-        for one in (one for one in part.walk() if id(one) not in settled):
-            require(not isinstance(one, exp.Star) or isinstance(one.parent, exp.Count))
-            if isinstance(one, exp.Column):
-                name = groups.column(one)
-                require(name in groups.keys if name else scope.is_alias(one))
-    return [*edits, *name_edits(select, edits, text, names), replacing(body, groups.rows())]
+        require(all(isinstance(star.parent, exp.Count) for star in part.find_all(exp.Star)))
+        for column in part.find_all(exp.Column):
+            if id(column) not in merged and id(column) not in names.bindings.item_names:
+                position = groups.position(column)
+                require(scope.is_alias(column) if position is None else position in groups.key_at)
+    edits += list(name_edits(select, edits, numbered_text(names.parsed), names))
+    return [*edits, replacing(body, groups.rows(values))]
 
 
 class _Groups:
-    """A subquery with GROUP BY or DISTINCT, and the rows that can replace its groups."""
+    """A subquery with GROUP BY or DISTINCT. Its columns are identified by their positions."""
 
-    def __init__(self, body: exp.Select, source: Source, names: Names) -> None:
-        self._body, self._source, self._names, self._text = body, source, names, _text(names)
-        scope, owner = SelectScope(body, names), body.parent
+    def __init__(self, body: exp.Select, node: exp.Expr, names: Names) -> None:
+        self._body, self._names, self._text = body, names, numbered_text(names.parsed)
+        self._source = names.bindings.sources[id(node)]
+        scope, owner, output = SelectScope(body, names), body.parent, self._source.output
         require(not clauses_of(body, "with_", "having", "limit", "offset"))
         require(not any(one.find(exp.Query) for one in clauses_of(body, "where")))
         require(not isinstance(owner, exp.CTE) or references(owner, names.parsed) == 1)
-        require(owner and not owner.alias_column_names and source.output.is_complete)
-        require(source.output.names == names.columns_of(body).names)
-        # The barriers of row policies assume that these groups are formed after all joins.
+        require(owner and not owner.alias_column_names and output.is_complete)
+        require(output.names == names.columns_of(body).names)
+        # A row policy with a join needs no barrier against expressions that read only groups.
         require(not names.has_definitions or len(scope.sources) == len(scope.scans) == 1)
-        self._keys = keys = _keys(scope)
+        keys = _grouping_keys(scope)
         require(keys and all(_is_exact_key(key, names) for key in keys))
         require(all(_is_sort_key(one.this, keys, scope) for one in sort_elements(body)))
-        self._items = dict(zip(source.output.names, map(bare, body.expressions), strict=True))
-        self.keys: Final = {
-            name: index
-            for name, item in self._items.items()
+        self._key_count = len(keys)
+        self.items: Final = [*map(bare, body.expressions)]
+        require(len(self.items) == len(output.columns))
+        self.key_at: Final = {
+            position: index
+            for position, item in enumerate(self.items)
             for index, key in enumerate(keys)
             if same_expression(item, key, scope)
         }
-        """For each result column that is a grouping key, the index of that key."""
-        self._values = {name: _sql(self._items[name], self._text) for name in self.keys}
+        """For each column that is a grouping key, the index of that key."""
 
-    def column(self, node: exp.Expr) -> str:
-        """Return the name of the result column that `node` is, or '' if it is none."""
-        key = self._names.bindings.find(unparenthesized(node))
-        return key[1] if key is not None and key[0] is self._source else ""
+    def position(self, node: exp.Expr) -> int | None:
+        """Return the position of the column that `node` is, or None for another expression."""
+        key, source = self._names.bindings.find(unparenthesized(node)), self._source
+        return source.output.names.index(key[1]) if key and key[0] is source else None
 
-    def ungroup(self, name: str, function: str) -> None:
-        """Give each row a value for the column `name`, so that `function` of it stays the same."""
-        self._values[name] = self._row_value(self._items[name], function)
+    def _name(self, position: int) -> str:
+        column, generated = self._source.output.columns[position], f"accel_c{position}"
+        require(column.name or not self._names.parsed.mentions(generated))
+        return column.spelling if column.name else generated
 
-    def _row_value(self, item: exp.Expr, function: str) -> str:
+    def row_value(self, item: exp.Expr, function: str) -> str:
+        """Return a value for each row, whose aggregate `function` equals that of `item`."""
         call, type_of = unparenthesized(item), self._names.type_of
         kind, inner = type_of(call), call.args.get("this")
         if function == "sum" and type(call) is exp.Cast:  # The translators cast sums of integers.
-            require(kind.is_whole and type_of(call.this).kind is Kind.INTEGER)
-            value = self._row_value(call.this, function)
-            return value if kind.kind is Kind.INTEGER else Sql("CAST({} AS DECIMAL(38,0))", value)
+            require(kind in {BIGINT, _NUMERIC} and type_of(call.this).kind is Kind.INTEGER)
+            value = self.row_value(call.this, function)
+            return value if kind == BIGINT else Sql("CAST({} AS {})", value, kind.name)
         if function == "sum" and inner and type(call) is exp.Coalesce:
             require(kind.name and kind == type_of(inner) and all(map(_is_zero, call.expressions)))
-            return Sql("coalesce({}, 0)", self._row_value(inner, function))
+            return Sql("coalesce({}, 0)", self.row_value(inner, function))
         row, arguments = row_of(call), plain_arguments(call)
         if row is None or arguments is None or _MERGED_BY.get(row.name) != function:
             raise Unsafe
+        require(not any(one.is_star for one in arguments))
         tests = [_sql(call.expression.this, self._text)] if isinstance(call, exp.Filter) else []
         values = [_sql(one, self._text) for one in arguments]
         if row.name == function:
@@ -149,30 +167,37 @@ class _Groups:
         condition = joined(" AND ", [*tests, *(Sql("{} IS NOT NULL", x) for x in values)])
         return Sql("CASE WHEN {} THEN 1 ELSE 0 END", condition) if condition else number(1)
 
-    def count(self, call: exp.Expr, grouped: Sequence[str]) -> str:
-        """Return the SQL that counts the groups from the rows, for equal `grouped` columns."""
-        others = {*range(len(self._keys))}.difference(map(self.keys.get, grouped))
-        counted = [name for name, index in self.keys.items() if {index} == others]
+    def count(self, call: exp.Expr, grouped: Sequence[int | None]) -> str:
+        """Return SQL that computes a count of the groups from their rows.
+
+        The outer SELECT groups by the columns `grouped`, which must include all keys but one.
+        """
+        fixed = {index for position, index in self.key_at.items() if position in grouped}
+        counted = [position for position, index in self.key_at.items() if index not in fixed]
         row, arguments = row_of(call), plain_arguments(call)
         if not counted or row is None or row.name != "count" or arguments is None:
             raise Unsafe
-        require(not isinstance(call, exp.Filter))
-        column = identifier(self._source.columns[counted[0]].spelling)
+        require(len(fixed) == self._key_count - 1 and not isinstance(call, exp.Filter))
+        column = identifier(self._name(counted[0]))
         if arguments and not isinstance(arguments[0], exp.Literal):
-            require(self.column(arguments[0]) in counted)
+            require(self.position(arguments[0]) in counted)
             return Sql("count(DISTINCT {})", column)
+        # The second term counts the group whose key is NULL.
         return Sql("(count(DISTINCT {0}) + CAST(count(*) > count({0}) AS BIGINT))", column)
 
-    def rows(self) -> str:
-        """Return a SELECT of the rows, which has the keys and the columns given to `ungroup`."""
-        for item in (item for name, item in self._items.items() if name not in self._values):
-            # DuckDB must still report an invalid item, and each parameter must still be used.
-            require(self._names.type_of(item).name and not item.find(exp.Placeholder, exp.Window))
-            require(calls_and_columns(item) == calls_in(item))
-        require(self._values)
-        columns = self._source.columns
-        items = listed(_item(sql, columns[name].spelling) for name, sql in self._values.items())
-        return Sql("SELECT {} {}", items, self._text.cut(*_source_span(self._body, self._text)))
+    def rows(self, values: Mapping[int, str]) -> str:
+        """Return a SELECT of the rows, with the keys and with `values` in place of aggregates."""
+        items = []
+        for position, item in enumerate(self.items):
+            if position in values or position in self.key_at:
+                sql = values.get(position) or _sql(item, self._text)
+                items.append(_item(sql, self._name(position)))
+            else:  # Dropping the item must not drop a parameter, or hide an ungrouped column.
+                require(self._names.type_of(item).name and not item.find(exp.Placeholder))
+                require(calls_and_columns(item) == calls_in(item) and not item.find(exp.Window))
+        require(items)
+        source = self._text.cut(*_source_span(self._body, self._text))
+        return Sql("SELECT {} {}", listed(items), source)
 
 
 def _is_zero(node: exp.Expr) -> bool:
@@ -202,18 +227,24 @@ def aggregated_branches(select: exp.Select, node: exp.Expr, names: Names) -> lis
     union = query_of(node)
     if not isinstance(union, exp.Union):
         raise Unsafe
-    text, scope, source = _text(names), SelectScope(select, names), names.bindings.sources[id(node)]
+    text, scope, source = (
+        numbered_text(names.parsed),
+        SelectScope(select, names),
+        names.bindings.sources[id(node)],
+    )
     members = names.bindings.scopes[id(select)].members
+    # An outer join would add its rows of NULLs once for each branch.
     require(any(one.source is source and one.is_certain for one in members))
+    require(sum(isinstance(query_of(one.this), exp.Union) for one in from_clauses(select)) == 1)
     require(not any(join.args.get("method") for join in clauses_of(select, "joins")))
     require(scope.is_known and names.is_closed(union))
     require(len(branches := [*_branches(union)]) <= _MAX_BRANCHES)
-    keys = _keys(scope)
+    keys = _grouping_keys(scope)
     try:
         phases = TwoPhaseAggregation(scope, keys, text, names, exports_states=False)
     except NotMergeable:
         raise Unsafe from None
-    require(not phases.needs_branches)
+    require(not phases.needs_branches and len(phases.partials) * len(branches) <= _MAX_PARTIALS)
     require(not any(map(names.parsed.mentions, [*phases.keys, *phases.partials])))
     columns = listed(_item(sql, name) for name, sql in (phases.keys | phases.partials).items())
     start, end = _source_span(select, text)
@@ -223,6 +254,7 @@ def aggregated_branches(select: exp.Select, node: exp.Expr, names: Names) -> lis
         rows = replacing(node, Sql("({}){}", _conformed(branch, union, source, names), alias))
         group = _group_by([number(n + 1) for n in range(len(phases.keys))])
         partials.append(Sql("SELECT {} {}{}", columns, text.cut(start, end, [rows]), group))
+    # The remaining keys of the partial results are the arguments of DISTINCT aggregates.
     group = _group_by([*map(identifier, phases.keys)][: len(keys)])
     sql = Sql("FROM ({}) AS accel_parts{}", joined(" UNION ALL ", partials), group)
     end = max([end, *(required_span(one)[1] for one in clauses_of(select, "group"))])
@@ -236,7 +268,9 @@ def _branches(query: exp.Expr) -> Iterator[exp.Expr]:
     while pending:
         node = pending.pop()
         if isinstance(node, exp.Union | exp.Subquery):
-            require(has_only(node, "this", "expression"))
+            # A union in parentheses converts its branches to a common type of its own.
+            is_nested = isinstance(node, exp.Subquery) and isinstance(node.this, exp.Union)
+            require(has_only(node, "this", "expression") and not is_nested)
             pending += clauses_of(node, "expression", "this")
         else:
             yield node
@@ -262,17 +296,15 @@ def _conformed(branch: exp.Expr, union: exp.Expr, source: Source, names: Names) 
     return Sql("SELECT {} FROM {}{}", listed(items), found.source, where)
 
 
-def _keys(scope: SelectScope) -> list[exp.Expr]:
+def _grouping_keys(scope: SelectScope) -> list[exp.Expr]:
     """Return the grouping keys of a SELECT whose text can be rewritten."""
-    require(not opaque_part(scope.select) and not is_part_of_name(scope.select))
+    select, item_names = scope.select, scope.names.bindings.item_names
+    require(not opaque_part(select) and not is_part_of_name(select))
+    require(all(id(key) in item_names for key in outer_sort_keys(select)))
     try:
-        return BlockReader(_text(scope.names), scope.names).grouping_keys(scope)
+        return BlockReader(numbered_text(scope.names.parsed), scope.names).grouping_keys(scope)
     except NotMergeable:
         raise Unsafe from None
-
-
-def _text(names: Names) -> SplicedText:
-    return SplicedText(names.parsed, numbered_marks(names.parsed))
 
 
 def _source_span(select: exp.Select, text: SplicedText) -> tuple[int, int]:

@@ -183,6 +183,7 @@ STATEMENTS = [
     "SELECT id, DATE '1000-01-01' AS \"current_date\" FROM t",
     "SELECT email, kind, count(*) FROM t WHERE id < 0 GROUP BY ALL",
     "SELECT kind, count(*) FROM t GROUP BY ALL HAVING email <> ''",
+    "SELECT email > '' OR NULL k, count(*) FROM t GROUP BY ALL HAVING email > '' OR NULL OR NULL",
     "SELECT email IS NOT NULL AS known, count(*) FROM t GROUP BY ALL HAVING NOT email IS NULL",
     "SELECT length(email)::INT AS n, count(*) FROM t GROUP BY ALL HAVING length(email)::INT4 > 0",
     "SELECT kind, 'a'::VARCHAR AS a FROM t GROUP BY CUBE (kind)",

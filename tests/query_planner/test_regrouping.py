@@ -163,6 +163,26 @@ def test_statement_reads_only_rollups(gateway: PlanningGateway, sql: str, dialec
     assert set(world.relation(plan).fetchall()) == set(world.plain.sql(sql).fetchall())
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT count(*) FROM (SELECT DISTINCT shop + 1, -shop FROM web)",
+        "SELECT count(*) FROM (SELECT date_trunc('month', day) FROM web GROUP BY 1) s",
+        f"(SELECT shop FROM {BOTH} WHERE shop = 0 OR day < '2024-01-03' GROUP BY 1) ORDER BY count(*) DESC LIMIT 1",
+        f"(SELECT shop FROM {BOTH} GROUP BY 1) ORDER BY s.shop",
+        f"SELECT shop < 9 AND true AS k, count(*) FROM {BOTH} GROUP BY ALL HAVING shop < 9 AND true AND count(*) > 0",
+        "SELECT k, count(*) FROM ((SELECT 16777217 AS k FROM web UNION ALL SELECT 1::FLOAT FROM store) UNION ALL SELECT 2::DOUBLE FROM web) GROUP BY 1",
+        "SELECT sum(n) FROM (SELECT shop, count(web.*) AS n FROM web GROUP BY 1) UNION ALL SELECT count(*) FROM (SELECT DISTINCT customer FROM web)",
+        "SELECT NOT k, k AND count(*) > 1 FROM (SELECT shop = 1 AS k FROM web) GROUP BY k",
+        "SELECT k AND count(*) > 1 FROM (SELECT shop = 1 AND quantity > 1 AS k FROM web) GROUP BY k",
+        "SELECT k, count(*) FROM (SELECT shop < 5 AND quantity > 1 AS k FROM web) GROUP BY ALL HAVING k AND true",
+    ],
+)
+def test_unusual_statement_keeps_its_result(gateway: PlanningGateway, sql: str) -> None:
+    world = gateway.world
+    assert result(world.relation(gateway.plan(sql))) == result(world.plain.sql(sql))
+
+
 def test_original_runs_if_no_rollup_helps(gateway: PlanningGateway) -> None:
     """The author has grouped first, so that the pattern is matched only once for each customer."""
     sql = "SELECT regexp_matches(customer::VARCHAR, '7$') AS k, sum(n) FROM (SELECT customer, count(*) AS n FROM web GROUP BY 1) GROUP BY 1"

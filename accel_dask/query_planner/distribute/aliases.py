@@ -19,7 +19,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
 from accel_dask.sql.nodes import clauses_of, opaque_part, own_nodes
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.printers.duckdb import numbered_text
 from accel_dask.sql.rewrites.inlining import can_replace
 from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, require, required_span
 from accel_dask.sql.tree import Edit, called
@@ -42,7 +42,7 @@ def _edits(scope: SelectScope, names: Names) -> list[Edit]:
         return []
     require(scope.is_simple and scope.is_known)
     require(not opaque_part(select) and not is_part_of_name(select))
-    text = SplicedText(names.parsed, numbered_marks(names.parsed))
+    text = numbered_text(names.parsed)
     aliases = [folded(item.alias) for item in select.expressions]
     for part in clauses_of(select, "expressions", "where"):
         edits += _replaced(part, values, scope, names)

@@ -47,7 +47,7 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.nodes import bare, clauses_of, own_select
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
 from accel_dask.sql.types import Kind, Type
 
 _FEW_INTEGERS: Final = 20_000
@@ -147,7 +147,7 @@ def _requirement(
     """Return what a rollup needs to replace `scan`. The columns `plain` must be dimensions."""
     select, dataset = own_select(scan.reference.node), scan.route.dataset_id
     assert select is not None
-    text = SplicedText(names.parsed, numbered_marks(names.parsed))
+    text = numbered_text(names.parsed)
     try:
         match = _Requirements(select, scan, text, names, constants)
         dimensions, measures = match.required(plain)

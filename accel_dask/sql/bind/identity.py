@@ -12,7 +12,7 @@ from accel_dask.sql.bind.scopes import SelectScope
 from accel_dask.sql.calls import calls_and_columns
 from accel_dask.sql.nodes import bare, unparenthesized
 from accel_dask.sql.printers.names import derived_name
-from accel_dask.sql.tree import ParsedQuery, called, span_of
+from accel_dask.sql.tree import ParsedQuery, called
 
 Identity = tuple[Hashable, ...]
 
@@ -34,28 +34,20 @@ def same_expression(one: exp.Expr, other: exp.Expr, scope: SelectScope) -> bool:
     return all(a == b for a, b in zip_longest(_symbols(one, scope), _symbols(other, scope)))
 
 
-def may_add_keys(scope: SelectScope) -> bool:
+def may_add_keys(scope: SelectScope, *, replaces_keys: bool = False) -> bool:
     """Return whether HAVING might add columns to the keys of GROUP BY ALL.
 
-    DuckDB groups by each column that is in neither an aggregate nor a key. It distinguishes more
-    spellings than `identity` does, so only a key with the same text is certain to be recognized.
-    Replacing any column of such a SELECT can change its groups.
+    DuckDB groups by each column that is in neither an aggregate nor a key. It does not reliably
+    recognize a key that is an expression: `x::INT` is not `x::INT4`, and `(a AND b) AND c` has no
+    part `a AND b`. With `replaces_keys`, a key that is a column can become such an expression.
     """
-    select, text = scope.select, scope.names.parsed.text
+    select = scope.select
     group, having = select.args.get("group"), select.args.get("having")
     if having is None or group is None or not group.args.get("all"):
         return False
-
-    def is_key(node: exp.Expr, item: exp.Expr) -> bool:
-        if not same_expression(node, item, scope) or any(map(scope.names_other_item, node.walk())):
-            return False
-        one, other = span_of(node), span_of(item)
-        is_copy = one and other and text[slice(*one)] == text[slice(*other)]
-        return bool(is_copy) or type(node) is type(item) is exp.Column
-
-    items = [unparenthesized(bare(item)) for item in select.expressions]
-    keys = {id(node) for node in having.walk() if any(is_key(node, item) for item in items)}
-    return any(map(scope.resolve, calls_and_columns(having, keys)))
+    items = () if replaces_keys else map(unparenthesized, map(bare, select.expressions))
+    keys = {None, *map(scope.resolve, items)}
+    return not keys.issuperset(map(scope.resolve, calls_and_columns(having)))
 
 
 def notation(node: exp.Expr, scope: SelectScope, parsed: ParsedQuery) -> str | None:

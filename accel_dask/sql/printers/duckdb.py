@@ -148,6 +148,11 @@ def numbered_marks(parsed: ParsedQuery) -> list[Edit]:
     ]
 
 
+def numbered_text(parsed: ParsedQuery) -> SplicedText:
+    """Return the text from which a rewrite can copy any part, any number of times."""
+    return SplicedText(parsed, numbered_marks(parsed))
+
+
 def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
     """Return edits that replace each parameter with a temporary marker that holds its number.
 

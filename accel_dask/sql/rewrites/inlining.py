@@ -14,7 +14,7 @@ from accel_dask.model.names import folded
 from accel_dask.sql.bind.identity import may_add_keys
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key, Source
-from accel_dask.sql.calls import is_aggregate
+from accel_dask.sql.calls import is_aggregate, is_in_aggregate
 from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
@@ -159,11 +159,26 @@ def can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
     if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
         return False
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
-    if any(map(_cannot_be_parenthesized, clause)) or may_add_keys(scope):
+    if any(map(_cannot_be_parenthesized, clause)) or may_add_keys(scope, replaces_keys=True):
+        return False
+    if clause[-1].arg_key not in {"joins", "where"} and _may_lose_key(column, scope):
         return False
     if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
         return True
     return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
+
+
+def _may_lose_key(column: exp.Column, scope: SelectScope) -> bool:
+    """Return whether `column` is a grouping key and an operand of AND, OR or NOT.
+
+    DuckDB would merge a condition in its place with that operator, and no longer find the key.
+    """
+    ancestors, group = _ancestors(column, scope.select), scope.select.args.get("group")
+    around = next((one for one in ancestors if type(one) is not exp.Paren), None)
+    if group is None or not isinstance(around, exp.Connector | exp.Not) or is_in_aggregate(column):
+        return False
+    keys = (unparenthesized(bare(one)) for one in (*group.expressions, *scope.select.expressions))
+    return scope.resolve(column) in map(scope.resolve, keys)
 
 
 def _cannot_be_parenthesized(node: exp.Expr) -> bool:

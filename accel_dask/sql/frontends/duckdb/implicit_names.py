@@ -20,7 +20,7 @@ from accel_dask.model.names import folded
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.nodes import unparenthesized
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit, ParsedQuery
 
@@ -113,7 +113,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
         UnsupportedQuery: If the name cannot be predicted and the result's values might depend on
             the name, as with UNPIVOT.
     """
-    text = SplicedText(parsed, numbered_marks(parsed))
+    text = numbered_text(parsed)
     given = {edit.start for edit in parsed.edits if edit.alias}
     marks = {(mark.start, mark.end) for mark in parsed.marks}
     for owner in parsed.find_all(exp.Select, exp.Pivot) if edits else ():
