@@ -27,7 +27,7 @@ class RollupAdvice:
     def sentence(self, query: Query, plan: QueryPlan) -> str:
         """Return why `plan` reads no rollup and what would change that, or '' if it reads one."""
         # The master's decisions reveal which queries other users run.
-        status_of = (lambda _: RollupStatus()) if query.principal.is_restricted else self._status
+        status_of = self._public_status if query.principal.is_restricted else self._status
         replan = partial(self._replan, query)
         return why_no_rollup(plan, status_of, replan, use_rollups=query.options.use_rollups)
 
@@ -36,10 +36,15 @@ class RollupAdvice:
         table.datasets = table.datasets.changed(routes)
         return self._planner.plan_aside(query, table)
 
+    def _public_status(self, route: DatasetRoute) -> RollupStatus:
+        current = self._routing.current().datasets.get(route.dataset_id, route)
+        return RollupStatus(is_replaced=current.epoch != route.epoch)
+
     def _status(self, route: DatasetRoute) -> RollupStatus:
         view, name, ledger = self._routing.view, route.dataset_id, None
         if not self._routing.may_be_outdated():  # EXPLAIN must also work without the metastore.
             with suppress(StoreError):
                 ledger = read_rollup_ledger(self._store, name)
         record = view.rollups(name, route.epoch)
-        return RollupStatus(view.dataset(name), record.rollups if record else (), ledger)
+        status = self._public_status(route)._replace(dataset=view.dataset(name), ledger=ledger)
+        return status._replace(stored=record.rollups) if record else status

@@ -60,6 +60,8 @@ class RollupStatus(NamedTuple):
     dataset: Dataset | None = None
     stored: Sequence[StoredRollup] = ()
     ledger: RollupLedger | None = None
+    is_replaced: bool = False
+    """Whether the statement reads an epoch that a later one has replaced."""
 
 
 def why_no_rollup(
@@ -136,6 +138,11 @@ class _Table:
     def why_missing(self, replan: Replan) -> str:
         """Return the reason, followed by the remedy."""
         route, status, miss = self.route, self.status, self.plan.misses.get(self.number)
+        if status.is_replaced and (miss is None or miss.closeness < NoMatch.closeness):
+            return (
+                f"epoch {route.epoch} has none that fits, and gets no more now that it has been "
+                "replaced; query the current epoch instead"
+            )
         rollups = status.dataset.all_rollups if status.dataset else route.rollups
         ready = {one.name: one for one in route.rollups if is_current(one, self._joined(one))}
         problems = {one.rollup.name: one.missing_because for one in status.stored}

@@ -81,6 +81,7 @@ def test_the_decisions_of_the_master_are_reported_without_their_constants() -> N
     for status, named in (
         (RollupStatus(dataset), "auto_7"),
         (RollupStatus(dataset, [StoredRollup(rollup=rollup, failure=failure)]), "no luck"),
+        (RollupStatus(dataset, is_replaced=True), "current epoch"),
         (RollupStatus(ledger=ledger), "no memory"),
         (RollupStatus(ledger=large), "too large"),
     ):
