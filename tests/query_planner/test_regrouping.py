@@ -63,7 +63,7 @@ GRAMMAR = {
         "sum(n)", "sum(n)", "sum(n)", "max(n)", "min(n)", "count(*)", "count(*)", "count(customer)", "count(n)",
         "sum(n)", "sum(n)", "sum(n)", "sum(n)", "count(DISTINCT customer)", "count(*)", "min(day)",
         "count(DISTINCT customer)", "max(shop)", "sum(shop)", "count(1)", "sum(n) FILTER (WHERE shop = 1)",
-        "sum(DISTINCT n)", "count(*) FILTER (WHERE shop = 1)", "sum(n * 2)", "avg(n)", "count(shop)",
+        "sum(DISTINCT n)", "count(*) FILTER (WHERE shop = 1)", "sum(n * 2)", "count(CASE WHEN n > 0 THEN 1 END)", "avg(n)", "count(shop)",
     ),
     "where": ("", "", "WHERE day >= DATE '2024-01-05'", "WHERE shop = 1 OR shop IS NULL", "WHERE day > '2030-01-01'"),
     "union": (
@@ -154,6 +154,7 @@ BOTH = "(SELECT day, shop, price FROM web UNION ALL SELECT day, shop, price FROM
         "SELECT shop, sum(q) AS q, sum(n) AS n FROM (SELECT shop, customer, sum(quantity) AS q, count(*) AS n FROM web GROUP BY 1, 2) s GROUP BY 1",
         "SELECT shop, count(*) AS n, max(price) AS p FROM (SELECT day, shop, price FROM web UNION ALL SELECT day, shop, price FROM web WHERE shop = 1) s GROUP BY 1",
         f"SELECT shop, sum(price) AS p FROM {BOTH} WHERE day >= '2024-01-03' GROUP BY 1",
+        "SELECT sum(CASE WHEN tag = 1 THEN price END) AS p FROM (SELECT 1 AS tag, price FROM web UNION ALL SELECT 2, price FROM store) s",
         f"SELECT count(*) AS n FROM {BOTH} JOIN shops t ON s.shop = t.shop WHERE town <> 'town 0'",
     ],
 )

@@ -23,7 +23,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
-from accel_dask.sql.calls import calls_in, is_aggregate, row_of
+from accel_dask.sql.calls import calls_in, is_aggregate, is_in_aggregate, row_of
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.constants import is_constant
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
@@ -324,8 +324,9 @@ def _takes_constant(
     """
     if names.bindings.scopes[id(select)].outer:  # An aggregate could move to the outer query.
         return False
-    if isinstance(column.parent, exp.Predicate) and column.find_ancestor(exp.Where):
-        return not column.find_ancestor(exp.Filter)
+    is_filtered = column.find_ancestor(exp.Where) and not column.find_ancestor(exp.Filter)
+    if isinstance(column.parent, exp.Predicate) and (is_filtered or is_in_aggregate(column)):
+        return not column.find_ancestor(exp.Window)
     if isinstance(column.parent, exp.Count | exp.Max | exp.Min | exp.Sum):
         return column.arg_key == "this" and not column.find_ancestor(exp.Window)
     keys = [key for group in clauses_of(select, "group") for key in group.expressions]
