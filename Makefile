@@ -18,7 +18,9 @@ unexport PYTHONDONTWRITEBYTECODE
 # later by faulthandler if it hangs in native code.
 HANGS = -o timeout_method=signal -o faulthandler_timeout=700 -o faulthandler_exit_on_timeout=true
 
-TEST = $(BIN)/python -m pytest -m "not (slow or soak or chaos or tools or deploy)" -n 2 $(HANGS)
+QUICK = not (slow or soak or chaos or tools or deploy)
+SLOW_TESTS = slow and not (soak or chaos)
+TEST = $(BIN)/python -m pytest -m "$(QUICK)$(if $(WITH_SLOW), or ($(SLOW_TESTS)))" -n 2 $(HANGS)
 DURATIONS = build/durations.jsonl
 
 .DEFAULT_GOAL := help
@@ -50,7 +52,7 @@ examples: ## run the notebooks in examples/ on the demo's data and save their ou
 	@scripts/setup.sh $(VENV) test
 	$(BIN)/python scripts/run_examples.py
 
-test: ## run all tests except slow ones, fault injection and external tools (ARGS="-n 0" uses one process)
+test: ## run all tests except slow ones, fault injection and external tools (WITH_SLOW=1 adds the slow ones; ARGS="-n 0" uses one process)
 	@scripts/setup.sh $(VENV) test
 	$(TEST) $(ARGS)
 
@@ -65,7 +67,7 @@ test-fast: ## run only the unit tests
 
 test-slow: ## run the slow tests of CI: most cluster tests, TPC-H, the notebooks and exhaustive comparisons
 	@scripts/setup.sh $(VENV) test
-	$(BIN)/python -m pytest -m "slow and not (soak or chaos)" -n 2 $(HANGS) $(ARGS)
+	$(BIN)/python -m pytest -m "$(SLOW_TESTS)" -n 2 $(HANGS) $(ARGS)
 
 soak: ## run the long random and repetitive tests, of which CI runs only a part
 	@scripts/setup.sh $(VENV) test
