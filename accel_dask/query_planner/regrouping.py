@@ -227,12 +227,8 @@ def aggregated_branches(select: exp.Select, node: exp.Expr, names: Names) -> lis
     union = query_of(node)
     if not isinstance(union, exp.Union):
         raise Unsafe
-    text, scope, source = (
-        numbered_text(names.parsed),
-        SelectScope(select, names),
-        names.bindings.sources[id(node)],
-    )
-    members = names.bindings.scopes[id(select)].members
+    text, scope = numbered_text(names.parsed), SelectScope(select, names)
+    source, members = names.bindings.sources[id(node)], names.bindings.scopes[id(select)].members
     # An outer join would add its rows of NULLs once for each branch.
     require(any(one.source is source and one.is_certain for one in members))
     require(sum(isinstance(query_of(one.this), exp.Union) for one in from_clauses(select)) == 1)
