@@ -12,7 +12,7 @@ from accel_dask.sql.bind.scopes import SelectScope
 from accel_dask.sql.calls import calls_and_columns
 from accel_dask.sql.nodes import bare, unparenthesized
 from accel_dask.sql.printers.names import derived_name
-from accel_dask.sql.tree import ParsedQuery, called
+from accel_dask.sql.tree import ParsedQuery, called, span_of
 
 Identity = tuple[Hashable, ...]
 
@@ -34,20 +34,29 @@ def same_expression(one: exp.Expr, other: exp.Expr, scope: SelectScope) -> bool:
     return all(a == b for a, b in zip_longest(_symbols(one, scope), _symbols(other, scope)))
 
 
-def may_add_keys(scope: SelectScope, *, replaces_keys: bool = False) -> bool:
+def may_add_keys(scope: SelectScope, *, trusts_keys: bool = True) -> bool:
     """Return whether HAVING might add columns to the keys of GROUP BY ALL.
 
-    DuckDB groups by each column that is in neither an aggregate nor a key. It does not reliably
-    recognize a key that is an expression: `x::INT` is not `x::INT4`, and `(a AND b) AND c` has no
-    part `a AND b`. With `replaces_keys`, a key that is a column can become such an expression.
+    DuckDB groups by each column that is in neither an aggregate nor a key. It does not recognize
+    every key: `x::INT` is not `x::INT4`, and `(a AND b) AND c` has no part `a AND b`. Only a column
+    or a call with the same text therefore counts as a key, and without `trusts_keys`, nothing does.
     """
-    select = scope.select
+    select, text = scope.select, scope.names.parsed.text
     group, having = select.args.get("group"), select.args.get("having")
     if having is None or group is None or not group.args.get("all"):
         return False
-    items = () if replaces_keys else map(unparenthesized, map(bare, select.expressions))
-    keys = {None, *map(scope.resolve, items)}
-    return not keys.issuperset(map(scope.resolve, calls_and_columns(having)))
+
+    def is_key(node: exp.Expr, item: exp.Expr) -> bool:
+        if not same_expression(node, item, scope) or any(map(scope.names_other_item, node.walk())):
+            return False
+        one, other = span_of(node), span_of(item)
+        is_copy = one and other and text[slice(*one)] == text[slice(*other)]
+        is_call = called(node) and not isinstance(node, exp.Connector)
+        return type(node) is exp.Column or bool(is_call and is_copy)
+
+    items = [unparenthesized(bare(item)) for item in select.expressions] if trusts_keys else []
+    keys = {id(node) for node in having.walk() if any(is_key(node, item) for item in items)}
+    return any(map(scope.resolve, calls_and_columns(having, keys)))
 
 
 def notation(node: exp.Expr, scope: SelectScope, parsed: ParsedQuery) -> str | None:

@@ -154,12 +154,19 @@ def outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:
         node = node.parent
 
 
-def can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
-    """Return whether an expression can take the place of `column`, an input of `select`."""
+def can_replace(
+    column: exp.Column, select: exp.Select, names: Names, *, may_be_mask: bool = True
+) -> bool:
+    """Return whether an expression can take the place of `column`, an input of `select`.
+
+    A mask is held to a stricter rule, because a mistake would group by the values that it hides.
+    """
     if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
         return False
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
-    if any(map(_cannot_be_parenthesized, clause)) or may_add_keys(scope, replaces_keys=True):
+    if any(map(_cannot_be_parenthesized, clause)) or may_add_keys(
+        scope, trusts_keys=not may_be_mask
+    ):
         return False
     if clause[-1].arg_key not in {"joins", "where"} and _may_lose_key(column, scope):
         return False

@@ -366,7 +366,8 @@ def _column_edits(
             pending += node.iter_expressions()
         elif (key := bindings.find(node)) is not None and key[0] is wrapper:
             if key[1] in changed:
-                require(key[1] in values and can_replace(node, select, names))
+                require(key[1] in values)
+                require(can_replace(node, select, names, may_be_mask=names.has_definitions))
                 start, end = required_span(node)
                 yield Edit(start=start, end=end, replacement=values[key[1]])
         elif (known := bindings.columns.get(id(node))) is None:
