@@ -156,7 +156,8 @@ def test_a_merge_keeps_the_dictionary_and_builds_only_the_file_of_its_shard(site
 def test_a_merge_below_the_limit_on_shards_gets_a_dictionary_only_once_it_serves(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accel_dask.model.dimension_tables.MAX_DICTIONARY_SHARDS", 4)
+    for module in ("model.dimension_tables", "scheduler_plugin.rollup_files.commits"):
+        monkeypatch.setattr(f"accel_dask.{module}.MAX_DICTIONARY_SHARDS", 4)
     site.dataset = replace(site.dataset, rollups=(parse_rollup("a: ; bitstring_agg(n)"),))
     site.build(site.begin())
     site.step(301)

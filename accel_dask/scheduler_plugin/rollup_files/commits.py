@@ -17,7 +17,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.measures.bitmaps import MAX_DICTIONARY_SHARDS, with_dictionary
 from accel_dask.model.datasets.rollup import resolve_rollups, rollup_key, rollup_table
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.dimension_tables import dimension_table, with_tables
+from accel_dask.model.dimension_tables import with_tables
 from accel_dask.model.ids import DatasetId, WorkerId
 from accel_dask.model.names import folded
 from accel_dask.model.rollup_files import awaited_shards, rollup_room
@@ -130,6 +130,8 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
     """
     names: set[str] = set()
     excess, serving = excess_rollups(view, dataset.tenant), view.serving_epoch(epoch.dataset_id)
+    # During a merge, the dictionary is built from the shards of the serving epoch.
+    most_shards = max(len(epoch.shards), len((serving or epoch).shards))
     for number, rollup in enumerate(dataset.all_rollups):
         if folded(rollup.name) in names:
             continue
@@ -142,7 +144,7 @@ def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[Store
             yield _excluded(stored, MissingCause.TOO_MANY_FILES, reason)
         elif has_dictionary and (serving is None or serving.rows_digest != epoch.rows_digest):
             continue  # All of its files must be rebuilt, which would delay the publish.
-        elif has_dictionary and not dimension_table(view, epoch.dataset_id, epoch.dataset):
+        elif has_dictionary and most_shards > MAX_DICTIONARY_SHARDS:
             yield _excluded(stored, MissingCause.INVALID, _TOO_MANY_SHARDS)
         else:
             joined = with_tables(view, epoch.dataset_id, rollup)
