@@ -51,6 +51,7 @@ from accel_dask.sql.rewrites.inlining import (
 from accel_dask.sql.rewrites.pull_up import (
     Unsafe,
     cte_removal,
+    is_result_column,
     name_edits,
     references,
     replacing,
@@ -213,10 +214,8 @@ def _is_exact_key(key: exp.Expr, names: Names) -> bool:
 
 def _is_sort_key(by: exp.Expr, keys: Sequence[exp.Expr], scope: SelectScope) -> bool:
     """Return whether `by` is certainly valid in the ORDER BY of a grouped subquery."""
-    if isinstance(by, exp.Literal):
-        return by.is_int and 0 < int(by.name) <= len(scope.select.expressions)
-    is_name = id(by) in scope.names.bindings.item_names
-    return is_name or any(same_expression(by, key, scope) for key in keys)
+    is_key = not isinstance(by, exp.Literal) and any(same_expression(by, k, scope) for k in keys)
+    return is_key or is_result_column(by, scope.select, scope.names)
 
 
 def aggregated_branches(select: exp.Select, node: exp.Expr, names: Names) -> list[Edit]:

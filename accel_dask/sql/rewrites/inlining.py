@@ -164,9 +164,9 @@ def can_replace(
     if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
         return False
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
-    if any(map(_cannot_be_parenthesized, clause)) or may_add_keys(
-        scope, trusts_keys=not may_be_mask
-    ):
+    if any(map(_cannot_be_parenthesized, clause)):
+        return False
+    if may_add_keys(scope, trusts_keys=not may_be_mask):
         return False
     if clause[-1].arg_key not in {"joins", "where"} and _may_lose_key(column, scope):
         return False

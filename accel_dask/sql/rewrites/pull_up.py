@@ -170,9 +170,14 @@ def _unsorted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
 
 def _is_valid_key(key: exp.Expr, body: exp.Select, names: Names) -> bool:
     """Return whether a sort key is a known column, so that removing it has no other effect."""
+    return is_result_column(key, body, names) or names.bindings.find(key) is not None
+
+
+def is_result_column(key: exp.Expr, select: exp.Select, names: Names) -> bool:
+    """Return whether a sort key is the position or the name of a result column of `select`."""
     if isinstance(key, exp.Literal):
-        return key.is_int and 0 < int(key.name) <= len(names.columns_of(body).columns)
-    return id(key) in names.bindings.item_names or names.bindings.find(key) is not None
+        return key.is_int and 0 < int(key.name) <= len(names.columns_of(select).columns)
+    return id(key) in names.bindings.item_names
 
 
 def _ignores_order(select: exp.Select) -> bool:

@@ -237,9 +237,14 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
         if following.kind is _TEXT:
             _check_before_text(lexeme, lexeme.word)
         elif following.text == "(" and lexeme.word and index not in declared:
-            words = [one.word for one in lexemes[max(0, index - 2) : index + 1]]
-            if words[1:] != ["by", "name"] or words[0] not in {"union", "all", "distinct"}:
-                _check_call(lexeme, lexeme.word, lexemes[index - 1].text if index else "")
+            if lexeme.word == "name" and _follows_union_by(lexemes, index):
+                continue
+            _check_call(lexeme, lexeme.word, lexemes[index - 1].text if index else "")
+
+
+def _follows_union_by(lexemes: list[Lexeme], index: int) -> bool:
+    before = [one.word for one in lexemes[max(0, index - 2) : index]]
+    return before in (["union", "by"], ["all", "by"], ["distinct", "by"])
 
 
 def check_name(name: str) -> None:
