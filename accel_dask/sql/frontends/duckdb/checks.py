@@ -14,7 +14,12 @@ from sqlglot.tokenizer_core import Token
 
 from accel_dask.errors import InvalidQuery, ReadOnly, TextLimit, UnsupportedQuery
 from accel_dask.model.tenant import Quota
-from accel_dask.sql.frontends.duckdb.clauses import check_collation, check_pivot, check_sample
+from accel_dask.sql.frontends.duckdb.clauses import (
+    check_collation,
+    check_joins,
+    check_pivot,
+    check_sample,
+)
 from accel_dask.sql.frontends.duckdb.grammar import Parser
 from accel_dask.sql.frontends.duckdb.lexemes import position
 from accel_dask.sql.frontends.duckdb.operators import check_arrow
@@ -254,6 +259,7 @@ _ALLOWED_TYPES: Final = frozenset(exp.DType[name] for name in TYPE_NAMES.split()
 _CHECKS: Final[dict[type[exp.Expr], Callable[[Any], None]]] = {
     exp.Anonymous: check_sized_call,
     exp.Collate: check_collation,
+    exp.Join: check_joins,
     exp.JSONExtract: check_arrow,
     exp.Lambda: check_lambda,
     exp.Pivot: check_pivot,

@@ -1,17 +1,65 @@
-"""Checks that PIVOT, sample and COLLATE clauses have a supported form."""
+"""Checks that joins and PIVOT, sample and COLLATE clauses have a supported form."""
 
 from __future__ import annotations
 
 import math
+import re
 from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.errors import TextLimit, UnsupportedQuery
+from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
+from accel_dask.model.names import folded, quoted
+from accel_dask.sql.nodes import clauses_of
 
 MAX_PIVOT_COLUMNS: Final = 1000
 
 _COLLATIONS: Final = frozenset(["nocase", "noaccent", "nfc", "c", "posix", "binary"])
+_IMPLICIT_NAME: Final = re.compile(r"_*unnamed_.*|valueslist|range|generate_series|unnest")
+"""The names that DuckDB can give to a source that has no name of its own."""
+
+
+def check_joins(join: exp.Join) -> None:
+    """Check the names of the sources in the chain of joins that starts with `join`.
+
+    After a semi or anti join, DuckDB hides every source with the name of the right side, also on
+    the left. A reference to that source, such as one in a row policy, would mean something else.
+
+    Raises:
+        InvalidQuery: If both sides of such a join might have the same name.
+    """
+    owner = join.parent
+    if owner is not None and not join.index and any(map(_is_filter, clauses_of(owner, "joins"))):
+        _visible_names(owner)
+
+
+def _is_filter(join: exp.Expr) -> bool:
+    return isinstance(join, exp.Join) and join.kind in {"SEMI", "ANTI"}
+
+
+def _visible_names(node: exp.Expr) -> set[str]:
+    """Return the names of the sources in a FROM item or a SELECT, with '' for an implicit name."""
+    if isinstance(node, exp.Select):
+        names = _visible_names(node.args["from_"].this) if node.args.get("from_") else set()
+    else:
+        is_table = isinstance(node, exp.Table) and isinstance(node.this, exp.Identifier)
+        names = {folded(node.alias or (node.name if is_table else ""))}
+        names.update(folded(pivot.alias) for pivot in clauses_of(node, "pivots"))
+        if isinstance(node.this, exp.Table | exp.Subquery | exp.Unnest):
+            names |= _visible_names(node.this)
+    for join in clauses_of(node, "joins"):
+        right = _visible_names(join.this)
+        if not _is_filter(join):
+            names |= right
+            continue
+        for own, other in ((names, right), (right, names)):
+            for name in filter(None, own):
+                if name in other or ("" in other and _IMPLICIT_NAME.fullmatch(name)):
+                    raise InvalidQuery(
+                        f"The name {quoted(name[:40])} can refer to both sides of a SEMI or ANTI "
+                        "join. Give each side a different alias."
+                    )
+    return names
 
 
 def check_pivot(pivot: exp.Pivot) -> None:

@@ -232,6 +232,22 @@ def test_unsupported_sql_is_rejected(sql: str) -> None:
     assert str(refused.value)
 
 
+@pytest.mark.parametrize(
+    "source",
+    [
+        "t SEMI JOIN t USING (x)",
+        't ANTI JOIN u AS "T" ON true',
+        "t JOIN u ON true NATURAL SEMI JOIN (v JOIN (SELECT 1) AS u ON true)",
+        "v, (t SEMI JOIN LATERAL (SELECT 1) AS t ON true)",
+        "(FROM t) SEMI JOIN u AS unnamed_subquery ON true",
+        "t AS generate_series SEMI JOIN generate_series(1, 2) ON true",
+    ],
+)
+def test_sides_of_a_semi_join_need_different_names(source: str) -> None:
+    with pytest.raises(InvalidQuery, match="Give each side a different alias"):
+        gate(f"SELECT count(*) FROM {source}")
+
+
 def test_name_is_a_keyword_only_in_a_union() -> None:
     gate("SELECT 1 AS x UNION BY NAME (SELECT 2 AS x)")
     with pytest.raises(UnsupportedQuery):
@@ -269,6 +285,9 @@ SELECT t.repeat FROM t
 SELECT x AS repeat FROM t
 SELECT a FROM t AS printf(a)
 WITH range(a) AS (SELECT 1) SELECT a FROM range
+FROM t SEMI JOIN u USING (x) ANTI JOIN u USING (y) JOIN u USING (z)
+FROM (FROM t) SEMI JOIN (FROM t) USING (x) SEMI JOIN range(3) ON range = x
+FROM t AS a SEMI JOIN (t AS b JOIN t AS c USING (x)) USING (x)
 """
 
 
