@@ -126,6 +126,8 @@ class _Groups:
         require(all(_is_sort_key(one.this, keys, scope) for one in sort_elements(body)))
         self._key_count = len(keys)
         self.items: Final = [*map(bare, body.expressions)]
+        calls = (call for item in self.items for call in calls_in(item))
+        require(not any(map(calls_in, (one for call in calls for one in _operands(call)))))
         require(len(self.items) == len(output.columns))
         self.key_at: Final = {
             position: index
@@ -193,12 +195,29 @@ class _Groups:
             if position in values or position in self.key_at:
                 sql = values.get(position) or _sql(item, self._text)
                 items.append(_item(sql, self._name(position)))
-            else:  # Dropping the item must not drop a parameter, or hide an ungrouped column.
+            else:  # Dropping the item must not drop a parameter, or hide an error.
                 require(self._names.type_of(item).name and not item.find(exp.Placeholder))
                 require(calls_and_columns(item) == calls_in(item) and not item.find(exp.Window))
+                require(all(_is_valid_call(call, self._names) for call in calls_in(item)))
         require(items)
         source = self._text.cut(*_source_span(self._body, self._text))
         return Sql("SELECT {} {}", listed(items), source)
+
+
+def _operands(call: exp.Expr) -> list[exp.Expr]:
+    """Return the arguments of an aggregate, and the condition of its FILTER."""
+    tests = [call.expression.this] if isinstance(call, exp.Filter) else []
+    return [*without_filter(call).iter_expressions(), *tests]
+
+
+def _is_valid_call(call: exp.Expr, names: Names) -> bool:
+    """Return whether DuckDB certainly accepts an aggregate."""
+    row, operands = row_of(call), [one for one in _operands(call) if not one.is_star]
+    if row is None or row.name not in {*_MERGED_BY, "avg"} or operands[1:]:
+        return False
+    kinds = [names.type_of(one) for one in operands if names.bindings.find(one)]
+    is_typed = row.name not in {"sum", "avg"} or (bool(kinds) and kinds[0].is_number)
+    return len(kinds) == len(operands) and is_typed and not isinstance(call, exp.Filter)
 
 
 def _is_zero(node: exp.Expr) -> bool:

@@ -195,6 +195,10 @@ def test_original_runs_if_no_rollup_helps(gateway: PlanningGateway) -> None:
     [
         "SELECT customer, price, count(*) AS n FROM web GROUP BY 1",
         "SELECT customer, sum(day) AS m, count(*) AS n FROM web GROUP BY 1",
+        "SELECT customer, avg(customer::VARCHAR) AS m, count(*) AS n FROM web GROUP BY 1",
+        "SELECT customer, count(sum(price)) AS m, count(*) AS n FROM web GROUP BY 1",
+        "SELECT customer, count(day + day) AS m, count(*) AS n FROM web GROUP BY 1",
+        "SELECT sum(count(*)) AS n FROM web GROUP BY customer",
         "SELECT customer, count(*) AS n FROM web GROUP BY 1 ORDER BY price",
         "SELECT customer, count(*) AS n FROM web WHERE n > 1 GROUP BY 1",
     ],
