@@ -128,9 +128,12 @@ class Percentile(NamedTuple):
             )
 
         if row:  # The list includes NULLs, and a negative position counts from its end.
-            row = Sql("CAST({} AS BIGINT)", row)
-            row = Sql("CASE WHEN {0} < 0 THEN {1} + {0} + 1 ELSE {0} END", row, total)
-            return Sql("CASE WHEN {} > 0 THEN {} END", row, value_at(row))
+            # Each copy of the position would add as much planning time as the search itself.
+            name, template = identifier("rollup:row"), "invoke(lambda {}: {}, {})"
+            positive = Sql("CASE WHEN {0} < 0 THEN {1} + {0} + 1 ELSE {0} END", name, total)
+            row = Sql(template, name, positive, Sql("CAST({} AS BIGINT)", row))
+            found = Sql("CASE WHEN {} > 0 THEN {} END", name, value_at(name))
+            return Sql(template, name, found, row)
         fractions = map(compose.number, self.fractions)
         if self.is_continuous:
             results = [_interpolated(value_at, total, fraction, kind) for fraction in fractions]
