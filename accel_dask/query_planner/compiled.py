@@ -50,6 +50,7 @@ from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.prune.shards import Pruning
 from accel_dask.query_planner.query_limits import check_scan_limits, limited_series
 from accel_dask.query_planner.repeatable import why_not_repeatable
+from accel_dask.query_planner.rollup.eager import EagerAggregation
 from accel_dask.query_planner.rollup.rollups import Choice, RollupChooser
 from accel_dask.query_planner.rollup.stored import may_compute, stored_times
 from accel_dask.query_planner.rollup.variants import Variant, Variants
@@ -73,6 +74,7 @@ _COLUMNS: Final = attrgetter("columns")
 _SHARD_ID: Final = attrgetter("shard_id")
 _TABLES: Final = attrgetter("tables")
 _UNKNOWN_ROWS: Final = 2**48
+_EAGER: Final = "the rows are grouped before the left joins or percentiles"
 
 
 def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
@@ -178,6 +180,10 @@ class CompiledQuery:
         return Variants(self._bound, CompiledQuery)
 
     @cached_property
+    def _eager(self) -> EagerAggregation:
+        return EagerAggregation(self.names)
+
+    @cached_property
     def filter(self) -> Filter | None:
         """The WHERE clause as a filter for other statements, if it is simple enough."""
         found = filter_of(self.names, self._pruning)
@@ -275,8 +281,10 @@ class CompiledQuery:
         printer = query.printer(chosen, compile_lock)
         run = Run(own.printed(), scans, datasets, [*map(shard_ids, scans)], filtered)
         values = run.values if query is self else arguments.printed()
+        is_scan = context.use_rollups and not chosen and assignment.spread is None
+        eager = self._eager.printer(scans, own, compile_lock) if is_scan else None
         try:
-            fragment = printer.fragment(run, assignment, series, context, compile_lock)
+            fragment = (eager or printer).fragment(run, assignment, series, context, compile_lock)
         except RewriteRejected as error:
             plan = self.plan(sql, arguments, routes, replace(context, use_rollups=False))
             miss = Miss(f"the rewritten query was rejected: {error}")
@@ -286,6 +294,7 @@ class CompiledQuery:
         def reasons() -> Iterator[str]:
             yield from why_pruned
             yield from (f"rollup {one}" for one in chosen.values())
+            yield from [_EAGER] if eager else ()
             yield from (*self._reasons, *assignment.reasons)
             yield from (source.because for source in fragment.inputs)
 

@@ -34,6 +34,7 @@ from accel_dask.errors import GatherLimit, InvalidQuery, ScanLimit
 from accel_dask.model.member import WireProtocol
 from accel_dask.query_planner.pipeline import explain
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.rollup import eager
 from flightsql_gateway.pipeline import record
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.planning import Planner
@@ -60,6 +61,7 @@ REWRITES = {
     "rollup/stars: the attributes of a joined table": r'"wards\[ward = ward\]"',
     "filters: a filter on an attribute": r'"wards\[ward = ward\]\.name" <> ',
     "rollup/computed: an expression as a dimension": r'\."rollup:#',
+    "rollup/eager: rows that are grouped before a left join": r'AS "accel_m0"',
     "rollup/periods: partial time buckets": r"partial time bucket",
     "rewrites/duckdb_workarounds: date_trunc": r"date_trunc is hidden",
     "rewrites/duckdb_workarounds: date_part": r"date_part is replaced",
@@ -98,7 +100,11 @@ _DURATION = re.compile(r"(?<=Execution Time: )[\d.]+")
 
 @pytest.fixture(scope="module")
 def twins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Twins]:
-    with twin_sites(tmp_path_factory.mktemp("twins")) as made:
+    with (
+        twin_sites(tmp_path_factory.mktemp("twins")) as made,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setattr(eager, "_JOIN", eager._Cost(1000, 4))  # A policy leaves too few rows.
         yield made
 
 
@@ -278,6 +284,28 @@ def test_twins_agree_on_subqueries_that_are_pulled_up(twins: Twins) -> None:
     assert not findings.differences, "\n".join(findings.differences)
     applied = {name.partition(":")[0] for name, _ in findings.rewrites}
     assert applied >= {"rewrites/inlining", "rewrites/pull_up"}
+
+
+def test_twins_agree_on_rows_that_are_grouped_before_a_left_join(twins: Twins) -> None:
+    sql = "SELECT w.name, max({}) AS m FROM visits t LEFT JOIN wards w USING (ward) GROUP BY 1"
+    values = ("email", "diagnosis", "accel_m0", "fee * fee", "region::INTEGER")
+    findings = compare(twins, requests_for(sql.format(one) for one in values))
+    assert not findings.differences, "\n".join(findings.differences)
+    assert "rollup/eager" in {name.partition(":")[0] for name, _ in findings.rewrites}
+
+
+def test_twins_agree_if_a_semi_join_would_hide_the_table(twins: Twins) -> None:
+    """The policy's reference `t.clinic` would then mean the field of the struct."""
+    sql = "SELECT count(*) AS n FROM visits {0} {1}, (SELECT {{'clinic': 1}} AS {0}) e"
+    statements = (
+        sql.format("t", "SEMI JOIN wards t ON true"),
+        sql.format("t", "ANTI JOIN (wards w JOIN wards t ON true) ON false"),
+        sql.format("unnamed_subquery", "SEMI JOIN (SELECT 1) ON true"),
+        sql.format('"range"', "SEMI JOIN range(2) ON true"),
+    )
+    findings = compare(twins, requests_for(statements))
+    assert not findings.differences, "\n".join(findings.differences)
+    assert {is_error for _, is_error in findings.outcomes} == {True}
 
 
 def test_twins_agree_on_grouped_subqueries_and_unions(twins: Twins) -> None:

@@ -47,7 +47,7 @@ from accel_dask.model.serving.executor import (
     executor_path,
 )
 from accel_dask.model.serving.placement import Placement, Serving
-from accel_dask.model.serving.replica import ReplicaState
+from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.serving.rollups import EpochRollups
 from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.model.tenant import MIB, Quota, Tenant, User
@@ -69,7 +69,7 @@ QUOTA: Final = Quota(
 ADMIN: Final = "root"
 FAILURES: Final = (AccelError, psycopg.Error, pymysql.Error)
 """The errors that `AccessSite.rows` raises for a rejected statement."""
-_ROUTED: Final = (Dataset, Epoch, Placement, EpochRollups, ExecutorPlan, Executor, Serving)
+_ROUTED: Final = (Replica, Dataset, Epoch, Placement, EpochRollups, ExecutorPlan, Executor, Serving)
 
 Rows = list[tuple[Any, ...]]
 

@@ -6,7 +6,7 @@ shards, `SpreadQuery` divides the statement among several executors.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from accel_dask.errors import QueryError
@@ -40,6 +40,8 @@ from accel_dask.sql.printers.duckdb import (
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
 from accel_dask.sql.tree import Edit
 
+_Moves = Callable[[SplicedText], Sequence[Edit]]
+
 
 class RewriteRejected(Exception):
     """Raised if a statement cannot run after it was rewritten to read rollups."""
@@ -49,13 +51,18 @@ class Printer:
     """Prints a compiled statement for one combination of tables and rollups. Thread-safe."""
 
     def __init__(
-        self, names: Names, edits: Sequence[Edit], rollups: Mapping[int, Sequence[Column]]
+        self,
+        names: Names,
+        edits: Sequence[Edit],
+        rollups: Mapping[int, Sequence[Column]],
+        moves: _Moves | None = None,
     ) -> None:
         """Take the `edits` that make `names` read `rollups`.
 
         `rollups` has the columns to read, by the index of each table that a rollup replaces.
+        `moves` returns edits that rearrange the finished text. It works only for one executor.
         """
-        self._names, self._edits, self._rollups = names, edits, rollups
+        self._names, self._edits, self._rollups, self._moves = names, edits, rollups, moves
         self._local = Memo[Hashable, Template](1)
         self._spread: SpreadQuery | None = None
         self._rejection = ""
@@ -100,12 +107,11 @@ class Printer:
         names, rollups = self._names, self._rollups
         prefixes = names.own_prefixes(SplicedText(names.parsed, ()), context.tenant)
         others = [*names.parsed.edits, *prefixes] if self._edits else []
-        # An edit of an aggregate copies parts of it, and the copies would lack other edits.
-        if series or any(a.start < b.end and b.start < a.end for a in self._edits for b in others):
+        if series or overlap(self._edits, others):
             names, rollups = self.rebound(scans, context), {}
         elif self._edits:
             names = names.with_edits(self._edits)
-        return _local_template(names, series, context.tenant, rollups)
+        return _local_template(names, series, context.tenant, rollups, self._moves)
 
     def rebound(self, scans: Sequence[Scan], context: PlanContext) -> Names:
         """Return the statement with a tree that has the aggregates over the rollups' measures.
@@ -125,6 +131,11 @@ class Printer:
         if len(names.parsed.series) != len(self._names.parsed.series):
             raise RewriteRejected("it repeats a series")
         return names
+
+
+def overlap(edits: Sequence[Edit], others: Sequence[Edit]) -> bool:
+    """Return whether `edits` copy text, such as an aggregate's argument, that `others` change."""
+    return any(a.start < b.end and b.start < a.end for a in edits for b in others)
 
 
 def _edited(
@@ -156,6 +167,7 @@ def _local_template(
     series: Sequence[Series],
     tenant: TenantId,
     rollups: Mapping[int, Sequence[Column]],
+    moves: _Moves | None,
 ) -> Template:
     """Compile the SQL for an executor that has all shards."""
     parsed, columns = names.parsed, UsedColumns(names)
@@ -167,7 +179,7 @@ def _local_template(
     text = SplicedText(parsed, [*parsed.edits, *tables])
     prefixes = [*names.own_prefixes(text, tenant)]
     text.edits.extend(prefixes)
-    if rollups or any(one.refusal for one in series):
+    if rollups or moves or any(one.refusal for one in series):
         text.edits.extend(numbered_marks(parsed))
     guards = guard_edits(series, text)
     ties = [*tie_edits(text, names)]
@@ -177,4 +189,4 @@ def _local_template(
     text.edits.extend([*period_edits(text, names, placeholders)])
     if ties:
         text.edits.extend([*ties, *first_rows_edits(text, names, placeholders)])
-    return placeholders.template(text.all())
+    return placeholders.template(text.all(moves(text) if moves else ()))
