@@ -12,6 +12,7 @@ from accel_dask.access.claims import claim_use
 from accel_dask.access.guards import fits_guard
 from accel_dask.access.leakproof import NULL, Conditions
 from accel_dask.access.relations import (
+    SOURCE_ALIAS,
     CompiledGrant,
     Relation,
     names_of,
@@ -24,7 +25,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.sql.calls import is_aggregate, runs_subquery
 from accel_dask.sql.frontends.duckdb.policies import with_claims_as_parameters
-from accel_dask.sql.nodes import conjuncts_of, has_only, own_nodes
+from accel_dask.sql.nodes import aliases_of, conjuncts_of, has_only, own_nodes
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import EnumCasts, enum_casts
 from accel_dask.sql.tree import Edit, ParsedQuery, TableReference
@@ -110,7 +111,10 @@ class _Expression:
         self._root: exp.Expr = parsed.tree.args["where"].this
         self.mappings = frozenset(mapping.id.name for mapping in mappings)
         sources = [one for one in self._names.bindings.sources.values() if one.node is not own]
-        self.inner_names = frozenset(name for one in sources for name in (one.name, *one.columns))
+        self.inner_names = frozenset[str]().union(
+            *({one.name, *one.columns} for one in sources),
+            *map(aliases_of, parsed.find_all(exp.Select)),
+        )
         self._checked_claims: list[exp.Expr] = []
         self._check()
         tables = (
@@ -167,6 +171,8 @@ class _Expression:
             is_aggregate(node) or isinstance(node, exp.Window) for node in own_nodes(self._root)
         ):
             raise InvalidQuery("Aggregates and window functions are allowed only in a subquery.")
+        if SOURCE_ALIAS in self.inner_names:
+            raise InvalidQuery(f"The name {SOURCE_ALIAS} is reserved. Use another name.")
         has_star = any(isinstance(node, exp.Star) for node in own_nodes(self._root))
         if not bindings.is_complete or has_star or self._root.find(exp.Columns, exp.Lambda):
             raise InvalidQuery(

@@ -38,7 +38,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.frontends.duckdb.parameters import is_value
 from accel_dask.sql.functions.table import EXTRACTIONS, FUNCTIONS, names_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
-from accel_dask.sql.nodes import conjuncts_of, flat, has_only
+from accel_dask.sql.nodes import aliased_as, conjuncts_of, flat, has_only
 from accel_dask.sql.rewrites.clock import is_clock_call
 from accel_dask.sql.rewrites.inlining import body_of
 from accel_dask.sql.time_zones import zone_names
@@ -510,7 +510,7 @@ class Conditions:
         scope, name = SelectScope(select, self._names), folded(node.name)
         if not scope.is_known or scope.resolve(node) is not None or not scope.is_alias(node):
             return ()
-        return [item.this for item in select.expressions if folded(item.alias) == name]
+        return aliased_as(name, select)
 
     # Constants
 

@@ -19,6 +19,7 @@ from accel_dask.access.relations import Relation, Selection, column_value
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.compose import Sql, identifier
+from accel_dask.sql.frontends.duckdb.clauses import IMPLICIT_ALIAS
 from accel_dask.sql.functions.table import CLOCK_WORDS
 from accel_dask.sql.nodes import has_only, opaque_part, own_select
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
@@ -165,7 +166,8 @@ def _may_capture(table: Table, select: exp.Select) -> bool:
     A merge would then change the meaning of the table's definition.
     """
     alias = folded(table.reference.node.alias_or_name)
-    if any(alias in grant.inner_names for grant in table.relation.grants):
+    inner = [grant.inner_names for grant in table.relation.grants if grant.inner_names]
+    if any(alias in names or IMPLICIT_ALIAS.fullmatch(alias) for names in inner):
         return True
     return any(map(table.names.bindings.scopes[id(select)].may_have, table.relation.keywords))
 

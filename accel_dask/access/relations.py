@@ -25,6 +25,12 @@ from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 
 ALIAS: Final = holes.hole(holes.ALIAS)
+SOURCE_ALIAS: Final = "policy_source"
+"""The alias of the table inside a generated subquery.
+
+The alias must not start with `accel_`. The planner reserves that prefix for its own names, and does
+not distribute a statement that uses it.
+"""
 _ANY_SIZE: Final = Quota(max_joins=1000, max_set_operations=1000)
 """A quota for parsing views and policies.
 
@@ -88,7 +94,7 @@ class CompiledGrant:
     mappings: frozenset[str]
     """The datasets that the policy's subqueries read."""
     inner_names: frozenset[str]
-    """The lowercase names of the tables and columns in the policy's subqueries.
+    """The lowercase names of the tables, columns and aliases in the policy's subqueries.
 
     If the restricted table had one of these names as its alias, the subqueries could not refer to
     that table, because the inner name takes precedence.
@@ -305,17 +311,26 @@ def value_keywords(parsed: ParsedQuery) -> frozenset[str]:
     return frozenset(filter(parsed.mentions, _VALUE_KEYWORDS))
 
 
+def _defines_aliases(columns: exp.Expr) -> bool:
+    """Return whether COLUMNS has a RENAME or REPLACE, or an alias that refers to its pattern."""
+    item = columns.find_ancestor(exp.Alias)
+    return columns.find(exp.Alias) is not None or (item is not None and "\\" in item.alias)
+
+
 def names_of(parsed: ParsedQuery, relations: Sequence[Relation]) -> Names:
     """Resolve the names in `parsed`. `relations` has one relation for each of `parsed.tables`.
 
     sqlglot sometimes omits a column reference from the syntax tree, although DuckDB would read that
-    column. If this might have happened in `parsed`, the result's `bindings.is_complete` is false.
+    column. If this might have happened in `parsed`, or if COLUMNS might define an alias that the
+    tree does not show, the result's `bindings.is_complete` is false.
     """
     scans = tuple(
         Scan(reference=reference, route=relation.route, shards=())
         for reference, relation in zip(parsed.tables, relations, strict=True)
     )
     names = Names(parsed, scans)
+    if any(map(_defines_aliases, parsed.find_all(exp.Columns))):
+        names.bindings = names.bindings._replace(is_complete=False)
     if omitted := parsed.omitted.operands:
         known = {name for one in relations for name in (*one.base.names, *one.base.values)}
         known.update(folded(node.name) for node in parsed.find_all(exp.Identifier))

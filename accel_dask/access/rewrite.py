@@ -31,7 +31,7 @@ from accel_dask.access.guards import Guard, guard_of
 from accel_dask.access.join_inputs import JoinInputs
 from accel_dask.access.leakproof import Assumption, Conditions, Constant
 from accel_dask.access.merging import Table, merge
-from accel_dask.access.relations import Relation, column_value, names_of
+from accel_dask.access.relations import SOURCE_ALIAS, Relation, column_value, names_of
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.sources import Place
@@ -55,12 +55,6 @@ from accel_dask.sql.rewrites.enum_order import enum_casts
 from accel_dask.sql.rewrites.inlining import where_edits
 from accel_dask.sql.tree import Edit, ParsedQuery, called
 
-_SOURCE: Final = "policy_source"
-"""The alias of the table inside a generated subquery.
-
-The alias must not start with `accel_`. The planner reserves that prefix for its own names, and does
-not distribute a statement that uses it.
-"""
 _CLOCK_CALLS: Final = {
     "current_date": "today()",
     "current_timestamp": "now()",
@@ -325,11 +319,11 @@ class _Rewriter:
         if table.has_source_columns and not conditions and not has_barrier:
             return selection.source
         items = "*" if table.has_source_columns else listed(self._items(table))
-        alias = "" if selection.is_join else f" AS {_SOURCE}"
+        alias = "" if selection.is_join else f" AS {SOURCE_ALIAS}"
         tests = joined(" AND ", map(concatenated, conditions))
         clauses = Sql(" WHERE {}" if conditions else "", tests) + " OFFSET 0" * has_barrier
         select = Sql("SELECT {} FROM {}{}{}", items, selection.source, alias, clauses)
-        return holes.composed(Sql("({})", select), holes.ALIAS, lambda _: _SOURCE)
+        return holes.composed(Sql("({})", select), holes.ALIAS, lambda _: SOURCE_ALIAS)
 
     @staticmethod
     def _items(table: Table) -> Iterator[str]:
@@ -338,7 +332,7 @@ class _Rewriter:
             name = identifier(column.name)
             is_same = value == column_value(column.name)
             yield (
-                Sql("{}.{}", _SOURCE, name)
+                Sql("{}.{}", SOURCE_ALIAS, name)
                 if is_same
                 else Sql("{} AS {}", concatenated(value), name)
             )

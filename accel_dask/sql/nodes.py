@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from sqlglot import exp
 
+from accel_dask.model.names import folded
 from accel_dask.sql.tree import IS_PLUS
 
 
@@ -164,6 +165,22 @@ def may_be_opaque(nodes: Iterable[exp.Expr]) -> bool:
     If the result is False, `opaque_part` does not have to be called for any SELECT in the tree.
     """
     return not _OPAQUE.keys().isdisjoint(map(type, nodes))
+
+
+def aliases_of(select: exp.Select) -> frozenset[str]:
+    """Return the folded aliases in the select list, including those of RENAME and REPLACE."""
+    return frozenset([folded(item.alias) for item in _aliased_items(select)])
+
+
+def aliased_as(name: str, select: exp.Select) -> list[exp.Expr]:
+    """Return the expressions of the select list that have the folded alias `name`."""
+    return [item.this for item in _aliased_items(select) if folded(item.alias) == name]
+
+
+def _aliased_items(select: exp.Select) -> list[exp.Alias]:
+    stars = [item for item in select.expressions if item.is_star]
+    items = *select.expressions, *[node for star in stars for node in own_nodes(star)]
+    return [item for item in items if isinstance(item, exp.Alias)]
 
 
 def opaque_part(select: exp.Select) -> str:

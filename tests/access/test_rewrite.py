@@ -100,6 +100,10 @@ CASES = {
         (on_orders(where=f"EXISTS (FROM members m WHERE {OWN} AND m.region = orders.region)"),),
         rows(EU),
     ),
+    "unnamed subquery": Case(
+        (on_orders(where="EXISTS (FROM (FROM members) WHERE region = orders.region)"),),
+        rows("region IS NOT NULL"),
+    ),
     "clock": Case((on_orders(where="day > current_date + 90000 OR id = 0"),), rows("id = 0")),
     "mask with a missing claim": Case(
         (on_orders(where=EU), on_orders(masks=(Mask(column="email", expression="claim('x')"),))),
@@ -181,6 +185,7 @@ STATEMENTS = [
     "SELECT (EMAIL) FROM t",
     "SELECT id FROM t, (SELECT DATE '1000-01-01' AS \"current_date\")",
     "SELECT id, DATE '1000-01-01' AS \"current_date\" FROM t",
+    "SELECT id FROM t AS unnamed_subquery",
     "SELECT email, kind, count(*) FROM t WHERE id < 0 GROUP BY ALL",
     "SELECT kind, count(*) FROM t GROUP BY ALL HAVING email <> ''",
     "SELECT email > '' OR NULL k, count(*) FROM t GROUP BY ALL HAVING email > '' OR NULL OR NULL",
@@ -372,6 +377,30 @@ def test_cte_cannot_read_a_column_of_the_select_that_uses_it(
     statement = "WITH c AS NOT MATERIALIZED (SELECT email AS e) SELECT e FROM orders, c"
     sql = rewritten(statement, schema_for(on_orders(masks=NO_EMAIL)))
     assert outcome(database, sql) is duckdb.BinderException
+
+
+@pytest.mark.parametrize(
+    "item",
+    [
+        'z.* RENAME (currentx AS "current_date")',
+        'COLUMNS(z.* RENAME (currentx AS "current_date"))',
+        "COLUMNS('(current)x') AS '\\1_date'",
+    ],
+)
+def test_alias_in_a_star_cannot_replace_the_clock_of_a_policy(
+    item: str, database: duckdb.DuckDBPyConnection
+) -> None:
+    schema = schema_for(Grant(table="members", where="current_date < DATE '2000-01-01'"))
+    early = "SELECT DATE '1000-01-01' AS currentx"
+    sql = rewritten(f"SELECT {item} FROM members, ({early}) AS z", schema)
+    assert database.sql(sql).fetchall() == []
+
+
+def test_policy_cannot_hide_the_alias_of_its_table() -> None:
+    grant = on_orders(where="EXISTS (FROM members policy_source WHERE region = orders.region)")
+    access = TenantAccess.of([Role(tenant=ACME, name="r", grants=(grant,))], [])
+    (problem,) = find_problems(ACME, access, dataset_columns())
+    assert "policy_source is reserved" in problem.message
 
 
 def test_table_named_like_a_column_of_the_mapping_is_not_merged() -> None:

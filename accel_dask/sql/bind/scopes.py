@@ -19,7 +19,7 @@ from accel_dask.sql.bind.inference import Inference
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Place, Source
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
-from accel_dask.sql.nodes import column_at, is_joined_list, unparenthesized
+from accel_dask.sql.nodes import aliased_as, aliases_of, column_at, is_joined_list, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery
 from accel_dask.sql.types import UNKNOWN, Type
@@ -176,9 +176,7 @@ class SelectScope:
             if id(node) in names.scans
         }
         """The scans, by their name or alias in FROM."""
-        self.aliases = frozenset(
-            folded(item.alias) for item in select.expressions if isinstance(item, exp.Alias)
-        )
+        self.aliases = aliases_of(select)
 
     @property
     def is_plain(self) -> bool:
@@ -235,7 +233,7 @@ class SelectScope:
     def is_own_alias(self, column: exp.Expr) -> bool:
         """Return whether `column` is selected under its own name, as in `SELECT t.x AS x`."""
         name, key = folded(column.name), self.resolve(column)
-        named = [item.this for item in self.select.expressions if folded(item.alias) == name]
+        named = aliased_as(name, self.select)
         return (
             key is not None and len(named) == 1 and self.resolve(unparenthesized(named[0])) == key
         )

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.nodes import names_in, unparenthesized
+from accel_dask.sql.nodes import aliases_of, names_in, unparenthesized
 from accel_dask.sql.tree import CATALOG
 from accel_dask.sql.types import INTEGERS, UNKNOWN, Kind, Type
 
@@ -328,8 +328,7 @@ class Joined:
         return cls((Member(source),), star=((source, frozenset()),))
 
     def inside(self, outer: Joined | None, select: exp.Select | None = None) -> Joined:
-        items = select.expressions if select is not None else ()
-        aliases = frozenset(folded(item.alias) for item in items if isinstance(item, exp.Alias))
+        aliases = aliases_of(select) if select is not None else frozenset()
         if not (outer or aliases):
             return self
         return Joined(

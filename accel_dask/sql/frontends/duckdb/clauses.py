@@ -15,7 +15,7 @@ from accel_dask.sql.nodes import clauses_of
 MAX_PIVOT_COLUMNS: Final = 1000
 
 _COLLATIONS: Final = frozenset(["nocase", "noaccent", "nfc", "c", "posix", "binary"])
-_IMPLICIT_NAME: Final = re.compile(r"_*unnamed_.*|valueslist|range|generate_series|unnest")
+IMPLICIT_ALIAS: Final = re.compile(r"_*unnamed_.*|valueslist|range|generate_series|unnest")
 """The names that DuckDB can give to a source that has no name of its own."""
 
 
@@ -54,7 +54,7 @@ def _visible_names(node: exp.Expr) -> set[str]:
             continue
         for own, other in ((names, right), (right, names)):
             for name in filter(None, own):
-                if name in other or ("" in other and _IMPLICIT_NAME.fullmatch(name)):
+                if name in other or ("" in other and IMPLICIT_ALIAS.fullmatch(name)):
                     raise InvalidQuery(
                         f"The name {quoted(name[:40])} can refer to both sides of a SEMI or ANTI "
                         "join. Give each side a different alias."
