@@ -124,7 +124,8 @@ class _Expression:
         casts = enum_casts(self._names)
         self.keywords, self.lists_labels = value_keywords(parsed), bool(casts.types)
         operands = casts.added_to([*self._claim_edits(casts)])
-        self._text = SplicedText(parsed, [*tables, *self._column_edits(), *operands])
+        prefixes = self._names.own_prefixes(SplicedText(parsed, ()), table.id.tenant)
+        self._text = SplicedText(parsed, [*tables, *prefixes, *self._column_edits(), *operands])
         self._conditions = Conditions(
             self._names,
             lambda _: True,

@@ -31,9 +31,11 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
 from accel_dask.sql.compose import Sql, concatenated
-from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql.nodes import aliased_as, own_nodes
+from accel_dask.sql.printers.duckdb import SplicedText, apply_edits
 from accel_dask.sql.rewrites.inlining import projection_of
-from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.tree import Edit, ParsedQuery, span_of
 
 
 def parse_view(view: SqlView) -> ParsedQuery:
@@ -61,10 +63,16 @@ def compile_view(
     """
     parsed = parse_view(view)
     tables = [lookup(reference) for reference in parsed.tables]
+    if edits := [*_qualify_edits(parsed, tables)]:
+        parsed = parse_definition(apply_edits(parsed.text, edits), view.tenant)
+        tables = [lookup(reference) for reference in parsed.tables]
     rewritten = rewrite(parsed, tables)
     sql = rewritten.sql
     read = {name: datasets[name] or () for table in tables for name in table.datasets}
-    described = result_types(sql, view.tenant, tuple(sorted(read.items())))
+    words = frozenset([*parsed.identifiers, *parsed.omitted.words, *value_keywords(parsed)])
+    qualified = (one for one in parsed.find_all(exp.Column) if one.table)
+    qualifiers = frozenset(folded(one.parts[0].name) for one in qualified)
+    described = result_types(sql, view.tenant, tuple(sorted(read.items())), words, qualifiers)
     if len({folded(name) for name, _ in described}) < len(described):
         raise InvalidQuery("Two columns of the view have the same name. Rename one with AS.")
     expanded = parse_definition(sql, view.tenant)
@@ -99,6 +107,30 @@ def compile_view(
         lists_labels=rewritten.lists_labels,
         guard_base=_selection(names, columns, guard_value) if allows_guard else None,
     )
+
+
+def _qualify_edits(parsed: ParsedQuery, tables: Sequence[Relation]) -> Iterator[Edit]:
+    """Yield edits that replace the aliases in QUALIFY with their expressions.
+
+    In that clause, DuckDB prefers a column of an enclosing query, which the view's user chooses.
+    """
+    selects = [one for one in parsed.find_all(exp.Select) if one.args.get("qualify")]
+    for select in selects:
+        scope, values = SelectScope(select, names_of(parsed, tables)), dict[str, str]()
+        for item in select.expressions:
+            is_unique = len(aliased_as(name := folded(item.alias), select)) == 1
+            if isinstance(item, exp.Alias) and is_unique and (span := span_of(item.this)):
+                sql = SplicedText(parsed, _alias_edits(item, values, scope)).cut(*span)
+                # Aliases that refer to each other can double the text with each item.
+                values |= {name: f"({sql})"} if len(sql) <= MAX_TEXT_BYTES else {}
+        yield from _alias_edits(select.args["qualify"], values, scope)
+
+
+def _alias_edits(part: exp.Expr, values: Mapping[str, str], scope: SelectScope) -> Iterator[Edit]:
+    for node in own_nodes(part) if scope.is_known else ():
+        is_alias = isinstance(node, exp.Column) and scope.is_alias(node) and not scope.resolve(node)
+        if is_alias and folded(node.name) in values and (span := span_of(node)):
+            yield Edit(start=span[0], end=span[1], replacement=values[folded(node.name)])
 
 
 def _allows_guard(names: Names, conditions: Conditions) -> bool:

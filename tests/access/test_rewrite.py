@@ -49,6 +49,10 @@ VIEWS = {
         'SELECT id, o.customer, region, code, name AS "Email", amount, day, kind, s '
         "FROM orders o LEFT JOIN customers c ON o.customer = c.customer AND c.customer > 0"
     ),
+    "latest": (
+        "SELECT * EXCLUDE (n, rn) FROM (SELECT *, -id AS n, rank() OVER (PARTITION BY customer "
+        "ORDER BY n) AS rn FROM orders QUALIFY rn < 9)"
+    ),
     "limited": "SELECT * FROM orders ORDER BY id LIMIT 40",
 }
 EU = "region = 'EU'"
@@ -99,6 +103,10 @@ CASES = {
     "correlated mapping": Case(
         (on_orders(where=f"EXISTS (FROM members m WHERE {OWN} AND m.region = orders.region)"),),
         rows(EU),
+    ),
+    "qualified mapping": Case(
+        (on_orders(where="region IN (SELECT acme.members.region FROM acme.members)"),),
+        rows("region IS NOT NULL"),
     ),
     "unnamed subquery": Case(
         (on_orders(where="EXISTS (FROM (FROM members) WHERE region = orders.region)"),),
@@ -186,6 +194,8 @@ STATEMENTS = [
     "SELECT id FROM t, (SELECT DATE '1000-01-01' AS \"current_date\")",
     "SELECT id, DATE '1000-01-01' AS \"current_date\" FROM t",
     "SELECT id FROM t AS unnamed_subquery",
+    "SELECT id FROM (SELECT 1 AS rn, 1 AS n), t",
+    "SELECT 1 AS rn, (SELECT count(*) FROM t) AS m",
     "SELECT email, kind, count(*) FROM t WHERE id < 0 GROUP BY ALL",
     "SELECT kind, count(*) FROM t GROUP BY ALL HAVING email <> ''",
     "SELECT email > '' OR NULL k, count(*) FROM t GROUP BY ALL HAVING email > '' OR NULL OR NULL",
@@ -669,6 +679,9 @@ def test_grant_that_no_longer_fits_the_columns_denies_access() -> None:
         definitions(v="FROM v"),
         definitions(v="FROM orders WHERE id IN (SELECT id FROM members)"),
         definitions(v="SELECT no_such FROM orders"),
+        definitions(v="SELECT id FROM orders WHERE rowid < 5"),
+        definitions(v="SELECT rank() OVER (ORDER BY id) AS r FROM orders QUALIFY alias.r = 1"),
+        definitions(v="SELECT rank() OVER (ORDER BY id) AS r FROM orders QUALIFY (SELECT r) = 1"),
         definitions(v="SELECT id, id FROM orders"),
         definitions(v="SELECT ? FROM orders"),
         definitions(v="FROM read_csv('file.csv')"),
