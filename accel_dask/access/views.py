@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 from sqlglot import exp
 
@@ -31,11 +32,13 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
 from accel_dask.sql.compose import Sql, concatenated
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.nodes import aliased_as, own_nodes
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits
 from accel_dask.sql.rewrites.inlining import projection_of
 from accel_dask.sql.tree import Edit, ParsedQuery, span_of
+
+_MAX_ALIAS_LENGTH: Final = 20_000
+"""Aliases that refer to each other can double the length of their SQL with each item."""
 
 
 def parse_view(view: SqlView) -> ParsedQuery:
@@ -121,8 +124,7 @@ def _qualify_edits(parsed: ParsedQuery, tables: Sequence[Relation]) -> Iterator[
             is_unique = len(aliased_as(name := folded(item.alias), select)) == 1
             if isinstance(item, exp.Alias) and is_unique and (span := span_of(item.this)):
                 sql = SplicedText(parsed, _alias_edits(item, values, scope)).cut(*span)
-                # Aliases that refer to each other can double the text with each item.
-                values |= {name: f"({sql})"} if len(sql) <= MAX_TEXT_BYTES else {}
+                values |= {name: f"({sql})"} if len(sql) <= _MAX_ALIAS_LENGTH else {}
         yield from _alias_edits(select.args["qualify"], values, scope)
 
 
