@@ -169,7 +169,7 @@ def _may_capture(table: Table, select: exp.Select) -> bool:
     inner = [grant.inner_names for grant in table.relation.grants if grant.inner_names]
     if any(alias in names or IMPLICIT_ALIAS.fullmatch(alias) for names in inner):
         return True
-    return any(map(table.names.bindings.scopes[id(select)].may_have, table.relation.keywords))
+    return any(map(SelectScope(select, table.names).may_have, table.relation.keywords))
 
 
 def _is_alone(table: Table, select: exp.Select) -> bool:

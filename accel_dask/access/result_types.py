@@ -5,7 +5,8 @@ DuckDB infers the columns from stand-ins for the datasets, so no data is read.
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterator, Set
+from contextlib import contextmanager
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final
 
@@ -23,25 +24,41 @@ _CONFIG: Final[dict[str, str | bool | int | float | list[str]]] = {
     "autoinstall_known_extensions": False,
     "autoload_known_extensions": False,
 }
+Datasets = tuple[tuple[str, tuple[Column, ...]], ...]
+"""The name and the columns of each dataset that a statement reads."""
 
 
 @lru_cache(maxsize=1024)
-def result_types(
-    sql: str,
-    tenant: str,
-    datasets: tuple[tuple[str, tuple[Column, ...]], ...],
-    names: frozenset[str] = frozenset(),
-    qualifiers: frozenset[str] = frozenset(),
-) -> tuple[tuple[str, str], ...]:
+def result_types(sql: str, tenant: str, datasets: Datasets) -> tuple[tuple[str, str], ...]:
     """Return the name and type of each result column of `sql`, without running it.
 
-    `sql` must have passed the gate, and must never come from a client. `datasets` has the name and
-    the columns of each dataset that `sql` reads. These datasets are in the schema `tenant`.
+    The caller must already have checked `sql` with the SQL gate. The `datasets` are in the schema
+    `tenant`.
 
     Raises:
-        InvalidQuery: If DuckDB rejects the statement, or if one of its `names` would refer to a
-            column of an enclosing query, whose tables have the names `qualifiers`.
+        InvalidQuery: If DuckDB rejects the statement.
     """
+    with _stand_ins(tenant, datasets) as database:
+        return tuple((row[0], row[1]) for row in database.execute(f"DESCRIBE {sql}").fetchall())
+
+
+@lru_cache(maxsize=1024)
+def outer_names(
+    sql: str, tenant: str, datasets: Datasets, names: frozenset[str], tables: frozenset[str]
+) -> frozenset[str]:
+    """Return those `names` in `sql` that would refer to a column of an enclosing query.
+
+    The enclosing query can call its tables `tables`. See `result_types`, which must accept `sql`.
+    """
+    with _stand_ins(tenant, datasets) as database:
+        reads_outer = partial(_reads_outer, database, sql, tables)
+        if not (names and reads_outer(names)):
+            return frozenset()
+        return frozenset(name for name in names if reads_outer({name})) or names
+
+
+@contextmanager
+def _stand_ins(tenant: str, datasets: Datasets) -> Iterator[duckdb.DuckDBPyConnection]:
     # Only the gateways of tenants that have views pay for loading DuckDB.
     import duckdb
 
@@ -56,15 +73,7 @@ def result_types(
                 # Like a union of shards, a view has no rowid.
                 items = ", ".join(f"CAST(NULL AS {c.type}) AS {quoted(c.name)}" for c in columns)
                 database.execute(f"CREATE VIEW {quoted(tenant)}.{quoted(name)} AS SELECT {items}")
-            described = database.execute(f"DESCRIBE {sql}").fetchall()
-            reads_outer = partial(_reads_outer, database, sql, qualifiers)
-            if names and reads_outer(names):
-                name = next((one for one in sorted(names) if reads_outer({one})), "")
-                raise InvalidQuery(
-                    f"The name {name} could refer to a column of the query that reads the view. "
-                    "If it is an alias in QUALIFY, write its expression instead."
-                )
-            return tuple((row[0], row[1]) for row in described)
+            yield database
     except duckdb.Error as error:
         raise InvalidQuery(clean_text(kind_of(error)[1] or str(error))) from error
 
@@ -76,7 +85,7 @@ def _reads_outer(
     import duckdb
 
     row = f"(SELECT {', '.join(f'NULL AS {quoted(name)}' for name in columns)})"
-    outer = " CROSS JOIN ".join([row, *(f"{row} AS {quoted(name)}" for name in tables)])
+    outer = " CROSS JOIN ".join(f"{row} AS {quoted(name)}" for name in {"accel outer", *tables})
     try:  # The right side of a full join cannot be correlated.
         database.execute(f"DESCRIBE FROM {outer} FULL JOIN ({sql}\n) ON true")
     except duckdb.BinderException:

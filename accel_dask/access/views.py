@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from typing import Final
 
@@ -22,23 +22,23 @@ from accel_dask.access.relations import (
     parse_definition,
     value_keywords,
 )
-from accel_dask.access.result_types import result_types
-from accel_dask.access.rewrite import rewrite
+from accel_dask.access.result_types import Datasets, outer_names, result_types
+from accel_dask.access.rewrite import Rewritten, rewrite
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.access.roles import SqlView
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import DatasetId
+from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded, quoted
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source
 from accel_dask.sql.compose import Sql, concatenated
-from accel_dask.sql.nodes import aliased_as, own_nodes
+from accel_dask.sql.nodes import aliased_as, clauses_of, own_nodes
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits
 from accel_dask.sql.rewrites.inlining import projection_of
 from accel_dask.sql.tree import Edit, ParsedQuery, span_of
 
-_MAX_ALIAS_LENGTH: Final = 20_000
-"""Aliases that refer to each other can double the length of their SQL with each item."""
+_MAX_ALIAS_DEPTH: Final = 10
+"""Limits a chain of aliases that refer to each other, because each can double the SQL's length."""
 
 
 def parse_view(view: SqlView) -> ParsedQuery:
@@ -65,17 +65,9 @@ def compile_view(
         NotResident: If the view reads a dataset that has never been published.
     """
     parsed = parse_view(view)
-    tables = [lookup(reference) for reference in parsed.tables]
-    if edits := [*_qualify_edits(parsed, tables)]:
-        parsed = parse_definition(apply_edits(parsed.text, edits), view.tenant)
-        tables = [lookup(reference) for reference in parsed.tables]
-    rewritten = rewrite(parsed, tables)
+    read = {name: datasets[name] or () for one in parsed.tables for name in lookup(one).datasets}
+    rewritten, described = _closed(parsed, view.tenant, lookup, tuple(sorted(read.items())))
     sql = rewritten.sql
-    read = {name: datasets[name] or () for table in tables for name in table.datasets}
-    words = frozenset([*parsed.identifiers, *parsed.omitted.words, *value_keywords(parsed)])
-    qualified = (one for one in parsed.find_all(exp.Column) if one.table)
-    qualifiers = frozenset(folded(one.parts[0].name) for one in qualified)
-    described = result_types(sql, view.tenant, tuple(sorted(read.items())), words, qualifiers)
     if len({folded(name) for name, _ in described}) < len(described):
         raise InvalidQuery("Two columns of the view have the same name. Rename one with AS.")
     expanded = parse_definition(sql, view.tenant)
@@ -112,27 +104,50 @@ def compile_view(
     )
 
 
-def _qualify_edits(parsed: ParsedQuery, tables: Sequence[Relation]) -> Iterator[Edit]:
-    """Yield edits that replace the aliases in QUALIFY with their expressions.
+def _closed(
+    parsed: ParsedQuery, tenant: TenantId, lookup: Lookup, datasets: Datasets
+) -> tuple[Rewritten, tuple[tuple[str, str], ...]]:
+    """Expand a view so that none of its names can refer to the query that reads it.
 
-    In that clause, DuckDB prefers a column of an enclosing query, which the view's user chooses.
+    Also return the name and type of each column. In QUALIFY, DuckDB prefers a column of an
+    enclosing query to an alias, so such an alias is replaced with its expression.
     """
-    selects = [one for one in parsed.find_all(exp.Select) if one.args.get("qualify")]
+    outer = frozenset[str]()
+    for _ in range(_MAX_ALIAS_DEPTH):
+        tables = [lookup(reference) for reference in parsed.tables]
+        rewritten = rewrite(parsed, tables)
+        described = result_types(rewritten.sql, tenant, datasets)
+        words = frozenset([*parsed.identifiers, *parsed.omitted.words, *value_keywords(parsed)])
+        qualified = (one for one in parsed.find_all(exp.Column) if one.table)
+        qualifiers = frozenset(folded(one.parts[0].name) for one in qualified)
+        if not (outer := outer_names(rewritten.sql, tenant, datasets, words, qualifiers)):
+            return rewritten, described
+        if not (edits := [*_alias_edits(names_of(parsed, tables), outer)]):
+            break
+        parsed = parse_definition(apply_edits(parsed.text, edits), tenant)
+    raise InvalidQuery(
+        f"The name {min(outer)} could refer to a column of the query that reads the view. If it is "
+        "an alias in QUALIFY, write its expression instead."
+    )
+
+
+def _alias_edits(names: Names, outer: Set[str]) -> Iterator[Edit]:
+    """Yield edits that replace the aliases `outer` in QUALIFY and WINDOW with their expressions."""
+    selects = [one for one in names.parsed.find_all(exp.Select) if one.args.get("qualify")]
+    text = SplicedText(names.parsed, ())
     for select in selects:
-        scope, values = SelectScope(select, names_of(parsed, tables)), dict[str, str]()
-        for item in select.expressions:
-            is_unique = len(aliased_as(name := folded(item.alias), select)) == 1
-            if isinstance(item, exp.Alias) and is_unique and (span := span_of(item.this)):
-                sql = SplicedText(parsed, _alias_edits(item, values, scope)).cut(*span)
-                values |= {name: f"({sql})"} if len(sql) <= _MAX_ALIAS_LENGTH else {}
-        yield from _alias_edits(select.args["qualify"], values, scope)
-
-
-def _alias_edits(part: exp.Expr, values: Mapping[str, str], scope: SelectScope) -> Iterator[Edit]:
-    for node in own_nodes(part) if scope.is_known else ():
-        is_alias = isinstance(node, exp.Column) and scope.is_alias(node) and not scope.resolve(node)
-        if is_alias and folded(node.name) in values and (span := span_of(node)):
-            yield Edit(start=span[0], end=span[1], replacement=values[folded(node.name)])
+        scope = SelectScope(select, names)
+        # With several SELECTs, a name can be an alias in one and an unknown column in another.
+        is_certain = scope.is_known or len(selects) == 1
+        parts = clauses_of(select, "qualify", "windows") if is_certain else ()
+        for node in (one for part in parts for one in own_nodes(part)):
+            # The parameter of a lambda could hide a column of the expression.
+            if not isinstance(node, exp.Column) or node.table or node.find_ancestor(exp.Lambda):
+                continue
+            values = aliased_as(name := folded(node.name), select)
+            is_alias = name in outer and len(values) == 1 and not scope.resolve(node)
+            if is_alias and (old := span_of(node)) and (new := span_of(values[0])):
+                yield Edit(start=old[0], end=old[1], replacement=f"({text.cut(*new)})")
 
 
 def _allows_guard(names: Names, conditions: Conditions) -> bool:

@@ -56,6 +56,8 @@ VIEWS = {
     "limited": "SELECT * FROM orders ORDER BY id LIMIT 40",
 }
 EU = "region = 'EU'"
+FUTURE = "day > current_date + 90000"
+RANK = "rank() OVER (ORDER BY id)"
 OWN = "login = claim('sub')"
 NO_EMAIL = (Mask(column="email", expression="null"),)
 SHORT_EMAIL = (Mask(column="Email", expression="left(email, 2) || s.x"),)
@@ -406,6 +408,41 @@ def test_alias_in_a_star_cannot_replace_the_clock_of_a_policy(
     assert database.sql(sql).fetchall() == []
 
 
+@pytest.mark.parametrize("join", ["SEMI", "ANTI"])
+@pytest.mark.parametrize(
+    "grants",
+    [
+        [on_orders(masks=(Mask(column="email", expression=f"if({FUTURE}, email, NULL)"),))],
+        [on_orders(where=FUTURE), on_orders(columns=("id",))],
+    ],
+)
+def test_filtering_join_cannot_replace_the_clock_of_a_mask(
+    join: str, grants: list[Grant], database: duckdb.DuckDBPyConnection
+) -> None:
+    early = "SELECT DATE '1000-01-01' AS \"current_date\""
+    sql = f"SELECT count(*) FROM orders {join} JOIN ({early}) AS z ON email = 'user1'"
+    assert database.sql(rewritten(sql, schema_for(*grants))).fetchall() == [
+        (0 if join == "SEMI" else 60,)
+    ]
+
+
+@pytest.mark.parametrize(
+    "view",
+    [
+        f"SELECT id, {RANK} AS rn FROM (SELECT id, unnest([1, 2]) FROM orders) QUALIFY rn = 1",
+        f"SELECT id, {RANK} AS rn FROM (orders JOIN customers USING (customer)) QUALIFY rn = 1",
+        "SELECT -id AS g, rank() OVER w AS rn FROM orders WINDOW w AS (ORDER BY g) QUALIFY rn = 1",
+        "SELECT -id AS id, rank() OVER (ORDER BY id) AS rn FROM orders QUALIFY rn + id = 1",
+    ],
+)
+def test_view_has_the_same_rows_in_any_query(
+    view: str, database: duckdb.DuckDBPyConnection
+) -> None:
+    schema = FullSchema(ACME, definitions(v=view), dataset_columns())
+    sql = rewritten("SELECT v.* FROM (SELECT 1 AS rn, 1 AS g), v", schema)
+    assert outcome(database, sql) == outcome(database, view)
+
+
 def test_policy_cannot_hide_the_alias_of_its_table() -> None:
     grant = on_orders(where="EXISTS (FROM members policy_source WHERE region = orders.region)")
     access = TenantAccess.of([Role(tenant=ACME, name="r", grants=(grant,))], [])
@@ -682,6 +719,11 @@ def test_grant_that_no_longer_fits_the_columns_denies_access() -> None:
         definitions(v="SELECT id FROM orders WHERE rowid < 5"),
         definitions(v="SELECT rank() OVER (ORDER BY id) AS r FROM orders QUALIFY alias.r = 1"),
         definitions(v="SELECT rank() OVER (ORDER BY id) AS r FROM orders QUALIFY (SELECT r) = 1"),
+        definitions(v=f"SELECT random() AS r FROM orders QUALIFY {RANK} > r"),
+        definitions(
+            v=f"SELECT -id AS n FROM orders QUALIFY [{RANK}] = list_transform([1], lambda id: n)"
+        ),
+        definitions(v="SELECT unnamed_subquery.id FROM (FROM orders)"),
         definitions(v="SELECT id, id FROM orders"),
         definitions(v="SELECT ? FROM orders"),
         definitions(v="FROM read_csv('file.csv')"),

@@ -166,6 +166,11 @@ class Bindings(NamedTuple):
         known = self.columns.get(id(column))
         return known[1].type_of(known[0]) if known is not None else UNKNOWN
 
+    def may_have(self, name: str) -> bool:
+        """Return whether `name` might be an alias, column or table anywhere in the query."""
+        is_in_scope = any(scope.may_have(name) for scope in self.scopes.values())
+        return is_in_scope or any(source.may_have(name) for source in self.sources.values())
+
     def names_of(self, types: Set[str]) -> frozenset[str]:
         """Return the lowercase names of the columns and struct fields that have one of `types`.
 

@@ -152,7 +152,7 @@ class Inference:
             case exp.Identifier() if isinstance(node.parent, exp.Dot) and node.arg_key == "this":
                 return self._column(node.parent)  # `x` in `x.lower()`
         name = called(call)
-        if name in _KEYWORDS and any(one.may_have(name) for one in self._bindings.scopes.values()):
+        if name in _KEYWORDS and self._bindings.may_have(name):
             return UNKNOWN  # A column takes precedence over the keyword.
         if row := FUNCTIONS.get(name):
             return self._apply(row.returns, call, receiver)

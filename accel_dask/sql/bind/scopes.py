@@ -207,6 +207,10 @@ class SelectScope:
         """Whether the columns of all sources are known."""
         return all(source.output.is_complete for source in self.sources)
 
+    def may_have(self, name: str) -> bool:
+        """Like `Joined.may_have`, but for all clauses, including ON of a SEMI or ANTI join."""
+        return name in self.aliases or self._all.may_have(name)
+
     def is_alias(self, column: exp.Column) -> bool:
         """Return whether `column` refers to an alias in the select list.
 

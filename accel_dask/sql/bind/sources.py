@@ -227,6 +227,10 @@ class Source:
             [origin.place.table for column in self.columns.values() for origin in column.origins]
         )
 
+    def may_have(self, name: str) -> bool:
+        """Return whether `name` is the name of this source, or might be one of its columns."""
+        return not self.output.is_complete or name == self.name or name in self.columns
+
 
 Key = tuple[Source, str]
 """Identifies a column as (table or subquery in FROM, lowercase column name)."""
@@ -402,12 +406,7 @@ class Joined:
 
         Such a name shadows the columns of enclosing SELECTs and the session's variables.
         """
-        return name in self.aliases or any(
-            not member.source.output.is_complete
-            or name == member.source.name
-            or name in member.source.columns
-            for member in self.members
-        )
+        return name in self.aliases or any(member.source.may_have(name) for member in self.members)
 
     def sources(self) -> Iterator[Source]:
         """Yield the sources of this SELECT and of the enclosing ones, innermost first."""

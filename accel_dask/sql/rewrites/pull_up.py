@@ -268,8 +268,8 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
             and source.columns[name].spelling == column.spelling
         }
     changed |= set() if source.name else {folded(alias)}
-    keywords = filter(names.parsed.mentions, CLOCK_WORDS | SESSION_WORDS)
-    require(not any(word in changed or scope.may_have(word) for word in keywords))
+    for word in filter(names.parsed.mentions, CLOCK_WORDS | SESSION_WORDS):
+        require(word not in changed and not SelectScope(select, names).may_have(word))
     omitted = names.parsed.omitted.words if names.has_definitions else names.parsed.omitted.operands
     require(omitted.isdisjoint([*changed, folded(alias), "*"]))
 
