@@ -12,7 +12,8 @@ from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.ticket import EpochToken, shard_relation
 from accel_dask.query_planner.plan import FragmentKind
-from accel_dask.sql.bind.scans import EdgeBucket, Scan
+from accel_dask.sql.bind.scans import EdgeBucket, ImpliedRange, Scan
+from accel_dask.sql.constants import calendar_day
 
 _NAME: Final = attrgetter("name")
 _SHARD_ID: Final = attrgetter("shard_id")
@@ -22,20 +23,32 @@ def relation_of(
     route: DatasetRoute,
     shards: Sequence[ShardId],
     columns: Sequence[Column] | None = None,
+    implied: ImpliedRange | None = None,
 ) -> str:
-    """Return the SQL for a FROM item that contains the rows of all `shards`.
+    """Return the SQL for a FROM item that contains the rows of all `shards` within `implied`.
 
     Pass `columns` to select only those columns. DuckDB otherwise spends time resolving every column
     of every shard.
     """
-    if len(shards) == 1:
+    if len(shards) == 1 and implied is None:
         return shard_relation(shards[0], route.table)
     if not shards:
         return f"({_no_rows(columns or route.columns)})"
     names, relations = route.derive(_sql_names)
     selected = ", ".join(map(names.__getitem__, map(_NAME, columns or route.columns)))
     select = f"SELECT {selected} FROM "  # noqa: S608 - quoted names
-    return f"({select}{f' UNION ALL {select}'.join(map(relations.__getitem__, shards))})"
+    where = f" WHERE {_within(implied)}" if implied else ""
+    sources = f"{where} UNION ALL {select}".join(map(relations.__getitem__, shards))
+    return f"({select}{sources}{where})"
+
+
+def _within(implied: ImpliedRange) -> str:
+    column = implied.column
+    return " AND ".join(
+        f"{quoted(column.name)} {operator} CAST('{calendar_day(at)}' AS {column.type})"
+        for operator, at in ((">=", implied.start), ("<", implied.end))
+        if at is not None
+    )
 
 
 def _sql_names(route: DatasetRoute) -> tuple[dict[str, str], dict[ShardId, str]]:
@@ -57,7 +70,7 @@ def scan_relation(
     """
     route, edges = scan.route, scan.edges
     if edges is None:
-        return relation_of(route, shards, columns)
+        return relation_of(route, shards, columns, scan.implied)
     names = {column.name: quoted(column.name) for column in columns or route.columns}
     stored = ", ".join(names.values())
     # The rows of an edge are not grouped, because the outer query aggregates them anyway. Their

@@ -45,6 +45,7 @@ IF_FINITE: Final = ("if finite",)
 DIGITS: Final = "digits"
 """The step `(DIGITS, n)` is a cast that preserves the numbers with up to `n` integer digits."""
 _FOUR_DIGITS: Final = 1000
+_MAX_DERIVED: Final = 32
 _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), 1)
 
 
@@ -61,9 +62,17 @@ def bounds_of(route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) ->
             bounds = _stepped(bounds_of(route, column, steps[:-1]), steps[-1])
         else:
             bounds = _column_bounds(route, column, steps[0][1:] if steps else ())
-        if len(steps) <= 1:  # nested functions are not stored, as their number is unbounded
+        # The number of nested functions is unbounded, so only the first ones are stored.
+        if len(steps) <= 1 or len(route.derived) < _MAX_DERIVED:
             route.derived[column, steps] = bounds
     return bounds
+
+
+def with_bounds(route: DatasetRoute, column: int, bounds: Bounds) -> DatasetRoute:
+    """Return a route without shards, from which `bounds_of` applies functions to `bounds`."""
+    found = route.schema_only()
+    found.derived[column, ()] = bounds
+    return found
 
 
 def by_period(route: DatasetRoute) -> DatasetRoute:

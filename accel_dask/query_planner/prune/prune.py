@@ -33,7 +33,7 @@ def prune(
         return _narrowed(references, routes, only), [f"narrowed to the shard {only}"]
     remaining = remaining_shards(conditions, routes)
     scans = [
-        Scan(reference, route, kept.shards or route.derive(_fencing_shard))
+        Scan(reference, route, kept.shards or route.derive(_fencing_shard), implied=kept.implied)
         for reference, route, kept in zip(references, routes, remaining, strict=True)
     ]
     return scans, Notes(lambda: dict.fromkeys(filter(None, map(_note, scans, remaining))))

@@ -17,6 +17,7 @@ from sqlglot import exp
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import by_period, in_null_row, in_shards
 from accel_dask.query_planner.prune.conditions import OPAQUE, Condition, compile_condition
+from accel_dask.query_planner.prune.implied_ranges import implied_range
 from accel_dask.query_planner.prune.links import Filtered, Link, joinable, links_of
 from accel_dask.query_planner.prune.operands import operand_of
 from accel_dask.query_planner.prune.outliers import split_routes, whole_shards
@@ -29,7 +30,9 @@ from accel_dask.query_planner.prune.predicates import (
     shard_set,
 )
 from accel_dask.sql.bind.binder import Bindings, Filter, bind, datasets_of
-from accel_dask.sql.bind.sources import Definition, Operand, Place, Resolver
+from accel_dask.sql.bind.scans import ImpliedRange
+from accel_dask.sql.bind.sources import FIELD, Definition, Operand, Place, Resolver
+from accel_dask.sql.constants import TIMES
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.tree import Values
 
@@ -45,6 +48,7 @@ class RemainingShards(Struct, frozen=True):
     """The indexes of the shards in `DatasetRoute.shards`, in ascending order."""
     columns: Set[int] = _NO_COLUMNS
     """The indexes of the columns whose bounds were used for pruning."""
+    implied: ImpliedRange | None = None
 
 
 class Pruning:
@@ -58,6 +62,8 @@ class Pruning:
         self.conditions: list[tuple[Condition, Filter, dict[int, set[int]]]] = []
         """Each condition, with the indexes of the columns that it reads of each instance."""
         self.links: list[Link] = []
+        self.wrapped_times: dict[int, Place] = {}
+        """For an instance, a time column that a condition compares through a function."""
         self._computed: dict[Definition, Operand | None] = {}
         try:
             if bindings.is_complete:
@@ -82,6 +88,8 @@ class Pruning:
             operand = self._operand(found.resolver, column)
             for place in operand.places if operand else ():
                 columns.setdefault(place.table, set()).add(place.column)
+                if operand and _is_wrapped_time(column, operand):
+                    self.wrapped_times.setdefault(place.table, place)
             return operand
 
         condition = compile_condition(found.expression, resolve)
@@ -97,6 +105,15 @@ class Pruning:
             found = operand_of(definition.expression, partial(self._operand, inner))
             self._computed[definition] = None if inner.nullable else found
         return self._computed[definition]
+
+
+def _is_wrapped_time(column: exp.Column, operand: Operand) -> bool:
+    node = column.parent
+    while isinstance(node, exp.Paren):
+        node = node.parent
+    if operand.steps:
+        return operand.steps[0][0] != FIELD
+    return operand.kind in TIMES and not isinstance(node, exp.Predicate)
 
 
 Conditions = Sequence[tuple[Pruning, Values]]
@@ -157,7 +174,11 @@ def _remaining(
             kept = int(kept != 0) if len(whole.shards) == 1 else whole_shards(whole, kept)
         if other := remaining.get(table):  # A CTE must read what any of its references needs.
             kept, used = kept | shard_set(other.shards), used.union(other.columns)
-        remaining[table] = RemainingShards(indexes_of(kept), used)
+        indexes, implied = indexes_of(kept), None
+        if not other and (time := statement.wrapped_times.get(instance)):
+            predicates = (one for one, read in tables[instance].predicates if time.column in read)
+            implied = implied_range(whole, indexes, time, predicates)
+        remaining[table] = RemainingShards(indexes, used, implied)
     return remaining
 
 

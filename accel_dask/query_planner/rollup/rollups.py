@@ -20,17 +20,20 @@ from sqlglot import exp
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.plan import Miss, PlanContext
+from accel_dask.query_planner.prune.implied_ranges import MIN_ROWS
 from accel_dask.query_planner.rollup.grains import TimeRange
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 from accel_dask.query_planner.rollup.periods import Cut, Period, era
 from accel_dask.query_planner.rollup.stored import RollupFiles, Rollups, bits_of, rollups_of
 from accel_dask.query_planner.time_limits import Limit
-from accel_dask.sql.bind.scans import Edges, Scan
+from accel_dask.sql.bind.scans import Edges, ImpliedRange, Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
+from accel_dask.sql.constants import truncated
 from accel_dask.sql.lexer.redaction import without_literals
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.nodes import own_select
@@ -260,7 +263,20 @@ def _cheapest(
         return max([one for one in reasons if isinstance(one, Miss)], key=_CLOSENESS)
     _, rows, files, match = _preferred(usable)
     edges = _edges(scan, files, match, periods) if match.times else None
-    return Choice(files, match, Scan(scan.reference, files.route, scan.shards, edges), rows)
+    is_large = rows * (1 + match.bitmap_cost) >= MIN_ROWS
+    implied = _in_buckets(scan.implied, files) if scan.implied and is_large and not edges else None
+    own = Scan(scan.reference, files.route, scan.shards, edges, implied)
+    return Choice(files, match, own, rows)
+
+
+def _in_buckets(implied: ImpliedRange, files: RollupFiles) -> ImpliedRange | None:
+    """Return the range of the buckets that have the times in `implied`, if the rollup has them."""
+    for dimension, column in files.table.dimensions:
+        if column.name == implied.column.name:
+            if implied.start is None or dimension.grain in {"", *UNIFORM_GRAINS}:
+                return implied
+            return implied._replace(start=truncated(implied.start, dimension.grain))
+    return None
 
 
 def _preferred(usable: list[_Usable]) -> _Usable:

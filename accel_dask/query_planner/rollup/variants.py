@@ -102,11 +102,10 @@ class Variants(Generic[_Compiled]):
                 continue
             statement, query = known
             route = _denormalized(own.route, statement.attributes, tuple(usable), routes)
+            original = map(scans.__getitem__, statement.tables)
             kept = [
-                Scan(reference, route if table == fact else scans[table].route, scans[table].shards)
-                for table, reference in zip(
-                    statement.tables, statement.names.parsed.tables, strict=True
-                )
+                Scan(reference, route if one is own else one.route, one.shards, implied=one.implied)
+                for one, reference in zip(original, statement.names.parsed.tables, strict=True)
             ]
             filters = [
                 (place, self._moved(one, (fact, removed), statement), values)

@@ -164,7 +164,7 @@ class TileTemplate:
             (scan.route.epoch, *shards, (edges := scan.edges) and (edges.buckets, edges.source("")))
             for scan, shards in zip(run.scans, run.shards, strict=True)
         ]
-        return self.written_source.fill(run.values), *reads
+        return self.written_source.fill(run.values), *reads, *[one.implied for one in run.scans]
 
 
 class Candidate(Struct, frozen=True):

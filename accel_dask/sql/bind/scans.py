@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.sql.tree import TableReference
@@ -61,6 +62,15 @@ class Edges(Struct, frozen=True):
     """The dimension tables that `source` reads. Every executor of an edge has all their shards."""
 
 
+class ImpliedRange(NamedTuple):
+    """A range of a time column that the query's conditions imply, but do not state."""
+
+    column: Column
+    start: int | None
+    end: int | None
+    """The exclusive end. Each bound is a midnight in microseconds since 1970, or None if open."""
+
+
 class _ShardLists(NamedTuple):
     """The properties of the shards of a route, each as a list in the order of the shards."""
 
@@ -81,7 +91,9 @@ def _lists_of(route: DatasetRoute) -> _ShardLists:
 class Scan:
     """A resolved table reference, with the epoch and the shards that it reads."""
 
-    __slots__ = ("attachments", "edges", "reference", "route", "rows", "shards", "source_bytes")
+    __slots__ = (
+        "attachments", "edges", "implied", "reference", "route", "rows", "shards", "source_bytes",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -89,6 +101,7 @@ class Scan:
         route: DatasetRoute,
         shards: tuple[int, ...],
         edges: Edges | None = None,
+        implied: ImpliedRange | None = None,
     ) -> None:
         self.reference: Final = reference
         self.route: Final = route
@@ -96,6 +109,8 @@ class Scan:
         """The indexes of the shards in `route.shards`, in ascending order."""
         self.edges: Final = edges
         """The dataset rows to read in addition to the rollup, if `route` refers to a rollup."""
+        self.implied: Final = implied
+        """If set, the rows outside this range need not be read."""
         attachments, all_rows, all_sizes = route.derive(_lists_of)
         self.attachments: Final = dict(map(attachments.__getitem__, shards))
         """The shards that the scan reads, keyed by (dataset, epoch, shard ID)."""
