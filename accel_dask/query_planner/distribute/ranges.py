@@ -5,7 +5,7 @@ The rewrites apply to statements that a single executor runs. They do not change
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -23,10 +23,12 @@ from accel_dask.sql.bind.columns import may_read
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.calls import calls_in, distinct_argument, without_filter
 from accel_dask.sql.constants import DAY_MICROSECONDS, conversion_of
+from accel_dask.sql.folding import results_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.functions.table import EXTRACTIONS, names_of
-from accel_dask.sql.nodes import has_only, unparenthesized
+from accel_dask.sql.nodes import unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.session_zone import (
     CALENDAR_UNITS,
@@ -74,10 +76,10 @@ def range_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> 
     """Yield edits that speed up time zone conversions and `count(DISTINCT ...)`."""
     if not names.bindings.is_complete:
         return
-    yield from zone_edits(text, names, placeholders)
+    yield from (zones := zone_edits(text, names, placeholders))
     # Each group would need a bitmap of its own, and so would each run of a correlated subquery.
     if isinstance(tree := text.parsed.tree, exp.Select) and not tree.args.get("group"):
-        yield from _distinct_edits(tree, text, names, placeholders)
+        yield from _distinct_edits(tree, text, zones, names, placeholders)
 
 
 def zone_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> list[Edit]:
@@ -196,8 +198,9 @@ def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
             return []
         if source[1].type not in (UNIX_TYPES if unix else [TIMESTAMPTZ.name]):
             continue
-        # DuckDB turns a condition on `date_trunc(unit, ts)` into a range, which skips row groups.
-        if called(call) in _TRUNCATIONS and _clause(call, source[0]) == "where":
+        # DuckDB turns a comparison of `date_trunc(unit, ts)` into a range, but not BETWEEN or IN.
+        is_filter = called(call) in _TRUNCATIONS and _clause(call, source[0]) == "where"
+        if is_filter and not isinstance(call.parent, exp.Between | exp.In):
             continue
         span, fast = editable_span(call, text), _in_utc(call, text)
         if span and fast and not SqlTemplate.parse(fast).slots:
@@ -296,42 +299,56 @@ def _clause(node: exp.Expr, scan: Scan) -> str | None:
 
 
 def _distinct_edits(
-    select: exp.Select, text: SplicedText, names: Names, placeholders: Placeholders
+    select: exp.Select,
+    text: SplicedText,
+    inner: Sequence[Edit],
+    names: Names,
+    placeholders: Placeholders,
 ) -> Iterator[Edit]:
-    """Yield edits that use a bitmap to compute `count(DISTINCT x)` for an integer column."""
+    """Yield edits that compute `count(DISTINCT x)` with a bitmap, and apply the `inner` edits."""
     # With SELECT DISTINCT, ORDER BY must repeat the select list's expressions exactly.
     if select.args.get("distinct"):
         return
-    for call in (call for item in select.expressions for call in item.find_all(exp.Count)):
-        argument = call.this
-        if (
-            not isinstance(argument, exp.Distinct)
-            or not has_only(argument, "expressions")
-            or not has_only(call, "this", "big_int")
-            or call.find_ancestor(exp.Query, exp.Window, exp.Filter, exp.Lambda) is not select
-        ):
+    for call in (call for item in select.expressions for call in calls_in(item)):
+        function = without_filter(call)
+        argument = distinct_argument(function) if isinstance(function, exp.Count) else None
+        if argument is None or call.find_ancestor(exp.Window, exp.Lambda):
             continue
-        column, *others = map(unparenthesized, argument.expressions)
-        if others or not isinstance(column, exp.Column) or len(column.parts) > 2:
-            continue
-        source, span = names.table_column(column), editable_span(call, text)
-        if source and span and source[1].type in _BITMAP_TYPES:
-            write = partial(_distinct_count, _sql(column), source[1])
-            yield Edit(
-                start=span[0],
-                end=span[1],
-                replacement=placeholders.from_statistics(source[0], write),
+        source = _counted_column(argument, names)
+        whole, own, value = editable_span(call, text), text.span(function), text.span(argument)
+        if source and whole and own and value:
+            start, bounds = (
+                placeholders.from_statistics(source[0], partial(_counter, part, source[1]))
+                for part in range(2)
             )
+            counted, suffix = text.cut(*value, inner), text.cut(own[1], whole[1], inner)
+            sql = f"coalesce({start}{counted}{bounds}){suffix}), 0)"
+            yield Edit(start=whole[0], end=whole[1], replacement=sql)
 
 
-def _distinct_count(sql: str, column: Column, scan: Scan) -> str:
+def _counted_column(argument: exp.Expr, names: Names) -> tuple[Scan, Column] | None:
+    """Return the integer column from which `argument`, such as a CASE, takes all of its values."""
+    kind = names.type_of(argument).name
+    match [one for one in results_of(argument) if not _is_null(one)]:
+        case [exp.Column() as column] if len(column.parts) <= 2 and kind in _BITMAP_TYPES:
+            source = names.table_column(column)
+            return source if source and source[1].type == kind else None
+    return None
+
+
+def _is_null(node: exp.Expr) -> bool:
+    return isinstance(node.this if isinstance(node, exp.Cast) else node, exp.Null)
+
+
+def _counter(part: int, column: Column, scan: Scan) -> str:
+    """Return the SQL before (0) or after (1) the argument of a distinct count of `column`."""
     # DuckDB raises an error for a value outside the bitmap, so the bounds must have been measured.
     values = _measured_range(scan, column)
     bits = values[1] - values[0] if values else 0
     if values is None or bits not in _BITMAP_BITS or bits > _known_rows(scan):
-        return f"count(DISTINCT {sql})"
-    low, high = (f"CAST('{value}' AS {column.type})" for value in values)
-    return f"coalesce(bit_count(bitstring_agg({sql}, {low}, {high})), 0)"
+        return ("(count(DISTINCT ", "")[part]
+    bounds = "".join(f", CAST('{value}' AS {column.type})" for value in values)
+    return ("bit_count(bitstring_agg(", bounds)[part]
 
 
 def likely_times(scan: Scan, column: Column, shards: Collection[int]) -> tuple[int, int] | None:

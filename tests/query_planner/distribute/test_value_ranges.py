@@ -204,6 +204,10 @@ def test_calendar_functions_of_extreme_times(limit: str) -> None:
         "SELECT count(DISTINCT customer) AS n FROM events",
         "SELECT count(DISTINCT e.customer) / count(*) AS n, max(k) FROM events e WHERE g = 1",
         "SELECT count(DISTINCT customer) AS n FROM events WHERE g + k = -1",
+        "SELECT count(DISTINCT k) FILTER (g = 1) a, count(DISTINCT k)FILTER(g = 9)b FROM events",
+        f"SELECT count(DISTINCT customer) FILTER (hour({BERLIN}) = 9) AS n FROM events",
+        "SELECT count(DISTINCT CASE WHEN year(ts) = 2022 THEN customer END) AS n FROM events",
+        "SELECT count(DISTINCT(if(g < 2, NULL::BIGINT, k))) FILTER (g < 4) AS n FROM events",
         "SELECT count(DISTINCT k) AS n FROM range(-3, 9) r(i) LEFT JOIN events ON k % 9000 = i",
     ],
 )
@@ -217,7 +221,10 @@ def test_distinct_integers_are_counted_with_a_bitmap(site: Site, sql: str) -> No
         "SELECT count(DISTINCT customer) FROM events",
         "SELECT count(DISTINCT g) AS n, count(DISTINCT ts) AS m FROM events",
         "SELECT count(DISTINCT customer) AS n FROM events GROUP BY g ORDER BY g",
-        "SELECT count(DISTINCT customer) FILTER (g = 1) AS n FROM events",
+        "SELECT count(DISTINCT customer) FILTER (g = 1) OVER () AS n FROM events WHERE k < 9",
+        "SELECT count(DISTINCT CASE WHEN g = 1 THEN customer ELSE 99999 END) AS n FROM events",
+        "SELECT count(DISTINCT if(g = 1, customer, k::INT)) AS n FROM events",
+        "SELECT count(DISTINCT if(g = 1, k, NULL::FLOAT)) AS n FROM events",
         "SELECT count(DISTINCT customer) OVER () AS n FROM events WHERE k % 999 = 0",
         "SELECT count(DISTINCT k) AS n FROM (SELECT k * 2 AS k FROM events)",
         "SELECT count(DISTINCT k) AS n FROM (SELECT k FROM events UNION ALL SELECT -1)",
@@ -225,6 +232,16 @@ def test_distinct_integers_are_counted_with_a_bitmap(site: Site, sql: str) -> No
 )
 def test_other_distinct_counts_are_unchanged(site: Site, sql: str) -> None:
     assert BITMAP not in _checked(site, sql)
+
+
+def test_distinct_count_of_few_values_keeps_its_filter(site: Site) -> None:
+    sql = "SELECT count(DISTINCT if(k > 2, g, NULL)) FILTER (k < 6) AS n FROM events"
+    assert BITMAP not in _checked(site, sql)
+
+
+def test_truncation_in_between_is_computed_without_icu(site: Site) -> None:
+    sql = "SELECT k FROM events WHERE date_trunc('day', ts) BETWEEN '2022-03-01' AND '2023-03-01'"
+    assert ADDITION in _checked(site, f"{sql} ORDER BY k")
 
 
 def test_bounds_of_cold_datasets_are_not_trusted(site: Site) -> None:
