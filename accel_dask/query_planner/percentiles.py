@@ -15,13 +15,23 @@ from sqlglot import exp
 
 from accel_dask.sql import compose
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.calls import without_filter
+from accel_dask.sql.calls import calls_and_columns, function_of, returns_rows, without_filter
 from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS, names_of
-from accel_dask.sql.nodes import has_only, unparenthesized
+from accel_dask.sql.nodes import clauses_of, has_only, unparenthesized
 from accel_dask.sql.tree import called, is_fixed_number, span_of
-from accel_dask.sql.types import DATE, DOUBLE, FLOAT, MAX_DIGITS, TIMESTAMP, TIMESTAMPTZ, Kind, Type
+from accel_dask.sql.types import (
+    BIGINT,
+    DATE,
+    DOUBLE,
+    FLOAT,
+    MAX_DIGITS,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    Kind,
+    Type,
+)
 
 _SORT_COST: Final = 4
 _SEARCH_COST: Final = 2
@@ -34,6 +44,10 @@ _MAX_DIGITS: Final = 18
 """DuckDB interpolates wider decimals by another formula."""
 _SUBSCRIPTS: Final = names_of("array_extract", "list_extract")
 _MAX_FRACTIONS: Final = 20
+_MAX_POSITION_DIGITS: Final = 19
+"""A longer decimal could overflow when it is multiplied by a count."""
+_ARITHMETIC: Final = (exp.Add, exp.Sub, exp.Mul, exp.Floor, exp.Ceil, exp.Paren)
+_NOT_IN_LAMBDA: Final = (exp.Query, exp.Window, exp.Lambda, exp.Placeholder, exp.Dot, exp.Columns)
 _SEARCH: Final = (
     "{values}[1 + list_reduce(range(CAST(floor(log2(len({counts}))) AS BIGINT), -1, -1), "
     "lambda {i}, {k}: CASE WHEN list_sum({counts}[:{i} + (1 << {k})]) < {row} "
@@ -184,6 +198,47 @@ def row_cost(calls: Iterable[exp.Expr], type_of: Callable[[exp.Expr], Type]) -> 
     found = filter(None, (percentile_of(call, type_of) for call in calls))
     searches = sum((1 + one.is_continuous) * max(1, len(one.fractions)) for one in found)
     return _SORT_COST + _SEARCH_COST * searches if searches else 1
+
+
+def can_be_lambda(part: exp.Expr) -> bool:
+    """Return whether `part` is a named result column that is computed from aggregates only."""
+    select = part.parent_select
+    if select is None or not isinstance(part.parent, exp.Alias):
+        return False
+    return not (
+        select.args.get("distinct")
+        or any(group.args.get("all") for group in clauses_of(select, "group"))
+        or part.find(*_NOT_IN_LAMBDA)
+        or any(map(returns_rows, part.walk()))
+        or any(isinstance(node, exp.Column) for node in calls_and_columns(part))
+        or any(node.name.lower().startswith("accel:") for node in part.find_all(exp.Identifier))
+    )
+
+
+def position_fraction(position: exp.Expr) -> float | None:
+    """Estimate the fraction of a count that `position` is, or return None if it might fail.
+
+    An argument of a lambda is evaluated even if its branch of a CASE is not taken.
+    """
+    numbers, counts, pending = [], 0, [position]
+    while pending:
+        node = pending.pop()
+        if is_fixed_number(node) and _is_fraction(node.name):
+            numbers.append(float(node.name))
+        elif called(function_of(node)) == "count":
+            counts += 1
+        elif type(node) is exp.Cast and declared_type(node.to) in {BIGINT, DOUBLE}:
+            pending.append(node.this)
+        elif isinstance(node, _ARITHMETIC):
+            pending += node.iter_expressions()
+        else:
+            return None
+    return min(numbers, default=1) if counts == 1 else None
+
+
+def _is_fraction(digits: str) -> bool:
+    is_number = len(digits) <= _MAX_POSITION_DIGITS and digits.replace(".", "").isdecimal()
+    return is_number and float(digits) <= 1
 
 
 def percentile_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Percentile | None:

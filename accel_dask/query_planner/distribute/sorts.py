@@ -15,23 +15,19 @@ from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.query_planner.distribute.ranges import editable_span
 from accel_dask.query_planner.distribute.templates import Placeholders
-from accel_dask.query_planner.percentiles import percentile_of
+from accel_dask.query_planner.percentiles import can_be_lambda, percentile_of, position_fraction
 from accel_dask.query_planner.prune.bounds import bounds_of
-from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import (
-    calls_and_columns,
     calls_in,
     function_of,
-    returns_rows,
     without_filter,
 )
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS, names_of
 from accel_dask.sql.nodes import bare, clauses_of, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, called, is_fixed_number, span_of
-from accel_dask.sql.types import BIGINT, DOUBLE
+from accel_dask.sql.tree import Edit, called, span_of
 
 _STRIDE: Final = 61
 """The distance between the sampled values. A prime rarely divides a period in the data."""
@@ -50,12 +46,8 @@ _SUFFIX: Final = (
 _NAME: Final = '"accel:suffix"'
 _FILTER_COST: Final = 0.2
 """The cost of sampling and filtering a list, relative to that of sorting it."""
-_MAX_DIGITS: Final = 19
-"""A longer decimal could overflow when it is multiplied by a count."""
 _LISTS: Final = names_of("list")
 _OUTER: Final = (exp.SetOperation, exp.Subquery)
-_ARITHMETIC: Final = (exp.Add, exp.Sub, exp.Mul, exp.Floor, exp.Ceil, exp.Paren)
-_NOT_IN_LAMBDA: Final = (exp.Query, exp.Window, exp.Lambda, exp.Placeholder, exp.Dot, exp.Columns)
 
 
 def sort_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
@@ -125,9 +117,6 @@ def _selection_edits(select: exp.Select, text: SplicedText, names: Names) -> lis
     As in Floyd and Rivest's selection algorithm, a sample gives a pivot that almost certainly
     precedes those elements.
     """
-    group = select.args.get("group")
-    if select.args.get("distinct") or (group and group.args.get("all")):
-        return []
     later = clauses_of(select, "having", "qualify", "windows", "order")
     edits, costs = [], dict[str, float]()
     for part in (*map(bare, select.expressions), *later):
@@ -136,7 +125,7 @@ def _selection_edits(select: exp.Select, text: SplicedText, names: Names) -> lis
             continue
         elements = [found for one in lists if (found := _element(one, text, names))]
         is_one_list = len({(one.rows, one.is_descending) for one in elements}) == 1
-        span = editable_span(part, text) if _can_be_lambda(part) else None
+        span = editable_span(part, text) if can_be_lambda(part) else None
         if span is None or len(elements) < len(lists) or not is_one_list:
             return []  # DuckDB sorts the whole list anyway.
         cost = _FILTER_COST + 1 - min(one.fraction for one in elements)
@@ -145,52 +134,17 @@ def _selection_edits(select: exp.Select, text: SplicedText, names: Names) -> lis
     return edits if all(cost < 1 - _FILTER_COST for cost in costs.values()) else []
 
 
-def _can_be_lambda(part: exp.Expr) -> bool:
-    """Return whether `part` is a named result column that is computed from aggregates only."""
-    return isinstance(part.parent, exp.Alias) and not (
-        part.find(*_NOT_IN_LAMBDA)
-        or any(map(returns_rows, part.walk()))
-        or any(isinstance(node, exp.Column) for node in calls_and_columns(part))
-        or any(node.name.lower().startswith("accel:") for node in part.find_all(exp.Identifier))
-    )
-
-
 def _element(call: exp.Expr, text: SplicedText, names: Names) -> _Element | None:
     found = percentile_of(call, names.type_of)
     if found is None or found.row is None or not found.accepts(names.type_of(found.value)):
         return None
     nodes = found.whole, found.value, found.row, without_filter(call), call
-    spans, fraction = [*filter(None, map(span_of, nodes))], _fraction(found.row)
+    spans, fraction = [*filter(None, map(span_of, nodes))], position_fraction(found.row)
     if len(spans) < len(nodes) or fraction is None:
         return None
     whole, value, row, function, filtered = spans
     rows = f"({text.cut(*value)}){text.cut(function[1], filtered[1])}"
     return _Element(whole, rows, found.is_descending, f"({text.cut(*row)})", fraction)
-
-
-def _fraction(position: exp.Expr) -> float | None:
-    """Estimate the fraction of a count that `position` is, or return None if it might fail.
-
-    The rewrite evaluates each position, even in a branch of a CASE that is not taken.
-    """
-    numbers, counts, pending = [], 0, [position]
-    while pending:
-        node = pending.pop()
-        if is_fixed_number(node) and _is_fraction(node.name):
-            numbers.append(float(node.name))
-        elif called(function_of(node)) == "count":
-            counts += 1
-        elif type(node) is exp.Cast and declared_type(node.to) in {BIGINT, DOUBLE}:
-            pending.append(node.this)
-        elif isinstance(node, _ARITHMETIC):
-            pending += node.iter_expressions()
-        else:
-            return None
-    return min(numbers, default=1) if counts == 1 else None
-
-
-def _is_fraction(digits: str) -> bool:
-    return len(digits) <= _MAX_DIGITS and digits.replace(".", "").isdecimal() and float(digits) <= 1
 
 
 def _selection(span: tuple[int, int], elements: Sequence[_Element], text: SplicedText) -> str:

@@ -106,6 +106,9 @@ sites | select list_extract(array_agg(ms order by ms desc nulls last), cast(ceil
 sites | select n, list_extract(array_agg(ms order by ms), cast(n as bigint)) a from visits, (values (0), (1), (-1), (-9000), (39999), (50000)) t(n) group by 1 order by 1
 sites | select list(ms order by ms)[9000] a, (array_agg(ms order by ms desc))[count(*) // 2 + 1] b from visits
 sites | select site, list_element(list(ms order by ms), -2 - 900) a, array_extract(list(ms order by ms), 3) b from visits group by site
+sites | select site, median(ms) * 2 - median(ms) + quantile_disc(ms, 0.9) + sum(clicks) a from visits group by 1 having a > -1e9 order by a
+sites | select site + median(ms) * median(ms) a, median(price) * median(price) from visits group by site order by 1
+sites | select case when count(*) < 0 then list(ms order by ms)[count(*) * 999999999999999999] + list(ms order by ms)[count(*) * 999999999999999999] end a from visits
  | select list(ms order by ms)[2:3] a from visits
  | select list_extract(array_agg(ms order by ms nulls first), cast(1 as bigint)) a from visits
  | select list_extract(array_agg(ms order by site, ms), cast(25000 as bigint)) a from visits
@@ -128,6 +131,13 @@ def test_result_equals_that_of_a_scan(worlds: list[SpreadWorld], case: str) -> N
     assert plan.datasets[0].rollup == rollup, plan.rollups
     expected = worlds[0].expected(sql)
     assert [world.answer(sql) for world in worlds] == [expected, expected]
+
+
+def test_repeated_percentile_is_searched_once(worlds: list[SpreadWorld]) -> None:
+    element = "list(ms order by ms)[cast(0.9 * count(ms) as bigint)]"
+    sql = f"select case when count(*) > 9 then {element} else {element} + 1 end a from visits"
+    assert worlds[0].plan(sql).fragments[0].sql.count("list_reduce") == 1
+    assert worlds[0].answer(sql) == worlds[0].expected(sql)
 
 
 def test_bitmaps_count_as_cheaper_if_the_query_has_groups(worlds: list[SpreadWorld]) -> None:
