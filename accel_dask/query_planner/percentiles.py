@@ -267,7 +267,7 @@ def percentile_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Percen
     fractions = [_fraction(x, is_continuous) for x in (wanted.expressions if is_list else [wanted])]
     if not (0 < len(fractions) <= _MAX_FRACTIONS and all(fractions) and value.find(exp.Column)):
         return None
-    if is_list and (element := _subscript(call)):
+    if is_list and (element := subscript_of(call)):
         whole, index = element
         is_fixed = is_fixed_number(index) and index.is_int
         if is_fixed and 1 <= (number := int(index.name)) <= len(fractions):
@@ -289,7 +289,7 @@ def _fraction(node: exp.Expr, is_continuous: bool) -> str:
     return digits if is_number and float(digits) <= 1 else ""
 
 
-def _subscript(call: exp.Expr) -> tuple[exp.Expr, exp.Expr] | None:
+def subscript_of(call: exp.Expr) -> tuple[exp.Expr, exp.Expr] | None:
     """Return the expression that takes one element of the list `call`, and the element's index."""
     around = call.parent
     while isinstance(around, exp.Paren):
@@ -305,7 +305,7 @@ def _element(
     call: exp.Expr, arguments: list[exp.Expr], type_of: Callable[[exp.Expr], Type]
 ) -> Percentile | None:
     """Return the percentile for one element of a sorted list, as in `list(x ORDER BY x)[n]`."""
-    match _subscript(call), arguments:
+    match subscript_of(call), arguments:
         case (around, row), [exp.Order(this=value, expressions=[key])] if (
             type_of(row).name in {"TINYINT", "SMALLINT", "INTEGER", "BIGINT"}
             and key.this == value

@@ -15,19 +15,22 @@ from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.query_planner.distribute.ranges import editable_span
 from accel_dask.query_planner.distribute.templates import Placeholders
-from accel_dask.query_planner.percentiles import can_be_lambda, percentile_of, position_fraction
+from accel_dask.query_planner.percentiles import (
+    can_be_lambda,
+    percentile_of,
+    position_fraction,
+    subscript_of,
+)
 from accel_dask.query_planner.prune.bounds import bounds_of
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.calls import (
-    calls_in,
-    function_of,
-    without_filter,
-)
+from accel_dask.sql.calls import calls_in, function_of, without_filter
+from accel_dask.sql.constants import constant_of
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS, names_of
 from accel_dask.sql.nodes import bare, clauses_of, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called, span_of
+from accel_dask.sql.types import BIGINT, INTEGER, NATIVE_TIMES, Type
 
 _STRIDE: Final = 61
 """The distance between the sampled values. A prime rarely divides a period in the data."""
@@ -47,11 +50,13 @@ _NAME: Final = '"accel:suffix"'
 _FILTER_COST: Final = 0.2
 """The cost of sampling and filtering a list, relative to that of sorting it."""
 _LISTS: Final = names_of("list")
+_EXTREME_KEYS: Final = (INTEGER, BIGINT, *NATIVE_TIMES)
+"""The types that `arg_min_null` compares without converting them."""
 _OUTER: Final = (exp.SetOperation, exp.Subquery)
 
 
 def sort_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
-    """Yield edits that speed up percentiles, and the first rows of each partition."""
+    """Yield edits that speed up percentiles, and the first rows of a group or partition."""
     calls = text.parsed.calls
     # The ORDER BY of a set operation can refer to a result column by repeating its expression.
     orders = (one for one in text.parsed.find_all(exp.Order) if isinstance(one.parent, _OUTER))
@@ -62,6 +67,9 @@ def sort_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> I
     if not _LISTS.isdisjoint(calls) and RANDOM_FUNCTIONS.isdisjoint(calls):
         for select in text.parsed.find_all(exp.Select):
             yield from _selection_edits(select, text, names)
+            if not select.args.get("distinct"):  # ORDER BY must then repeat an item exactly.
+                for call in (one for item in select.expressions for one in calls_in(item)):
+                    yield from _first_element_edits(call, text, names, placeholders)
 
 
 def _null_order_edits(
@@ -77,26 +85,56 @@ def _null_order_edits(
     if order is None or len(order.expressions) != 1 or select is None or select.args.get("group"):
         return
     (ordered,) = order.expressions
-    column = names.bindings.find(unparenthesized(ordered.this))
     whole, key = editable_span(ordered, text), span_of(ordered.this)
-    if not (ordered.args.get("nulls_first") and column and whole and key):
-        return
-    members = names.bindings.scopes[id(select)].members
-    origins = next((one.origins(column[1]) for one in members if one.source is column[0]), ())
-    if len(origins) == 1 and not origins[0].paddings:
-        scan, stored = names.at(origins[0].place)
-        nulls = placeholders.from_statistics(scan, partial(_nulls_first, stored))
+    if ordered.args.get("nulls_first") and whole and key and (source := _origin(ordered, names)):
+        write = partial(_without_nulls, "", " NULLS FIRST", source[1])
+        nulls = placeholders.from_statistics(source[0], write)
         direction = " DESC" if ordered.args.get("desc") else ""
         yield Edit(start=key[1], end=whole[1], replacement=direction + nulls)
 
 
-def _nulls_first(column: Column, scan: Scan) -> str:
+def _first_element_edits(
+    call: exp.Expr, text: SplicedText, names: Names, placeholders: Placeholders
+) -> Iterator[Edit]:
+    """Compute `list(x ORDER BY t)[1]` without a list. PostgreSQL has no other way to write it."""
+    function, element = without_filter(call), subscript_of(call)
+    order = function.this if called(function) in _LISTS else None
+    if not (element and isinstance(order, exp.Order) and len(order.expressions) == 1):
+        return
+    (ordered,), position = order.expressions, constant_of(element[1])
+    is_first = position is not None and (position.kind, position.value) == ("integer", 1)
+    whole, source = editable_span(element[0], text), _origin(ordered, names)
+    if not (is_first and whole and source and isinstance(order.this, exp.Column)):
+        return
+    nodes = order.this, ordered.this, ordered, function, call
+    spans = [*filter(None, map(span_of, nodes))]
+    if len(spans) == len(nodes) and Type.of(source[1].type) in _EXTREME_KEYS:
+        value, key, by = (text.cut(*span) for span in spans[:3])
+        # These functions are four times as fast as `first`, but do not sort NULL keys as asked.
+        fast = f"arg_{'max' if ordered.args.get('desc') else 'min'}_null({value}, {key})"
+        write = partial(_without_nulls, fast, f"first({value} ORDER BY {by})", source[1])
+        sql = placeholders.from_statistics(source[0], write) + text.cut(spans[3][1], spans[4][1])
+        yield Edit(start=whole[0], end=whole[1], replacement=f"({sql})")
+
+
+def _origin(ordered: exp.Expr, names: Names) -> tuple[Scan, Column] | None:
+    """Return the dataset column that a sort key copies, unless an outer join can make it NULL."""
+    column, select = names.bindings.find(unparenthesized(ordered.this)), ordered.parent_select
+    if column is None or select is None:
+        return None
+    members = names.bindings.scopes[id(select)].members
+    origins = next((one.origins(column[1]) for one in members if one.source is column[0]), ())
+    return names.at(origins[0].place) if len(origins) == 1 and not origins[0].paddings else None
+
+
+def _without_nulls(fast: str, general: str, column: Column, scan: Scan) -> str:
+    """Return the SQL `fast` if the shards of `scan` have no NULL in `column`, or else `general`."""
     # The statistics of a cold shard come from the source, so they might be wrong.
     if scan.route.cold is ColdPolicy.REFUSE and column in scan.route.columns:
         nulls = bounds_of(scan.route, scan.route.columns.index(column)).nulls
         if not any(nulls >> shard & 1 for shard in scan.shards):
-            return ""
-    return " NULLS FIRST"
+            return fast
+    return general
 
 
 class _Element(NamedTuple):

@@ -45,6 +45,44 @@ def test_selection_finds_the_elements_of_the_sorted_list(
         assert site.engine.sql(site.physical(sql)).types == site.oracle.sql(sql).types
 
 
+@pytest.mark.parametrize("order", ["ASC", "DESC", "ASC NULLS FIRST", "DESC NULLS FIRST"])
+@pytest.mark.parametrize(("key", "function"), [("periodic", "_null("), ("late_null", "first(")])
+def test_first_element_needs_no_list(site: Site, key: str, function: str, order: str) -> None:
+    first = f"list(x ORDER BY {key} {order})[1]"
+    filtered = f"list_extract(array_agg(few ORDER BY e.{key} {order}) FILTER (g = 4), 1)"
+    for rest in ("", "WHERE x = -1", "GROUP BY ROLLUP (g)", "GROUP BY floor(sqrt(k))"):
+        sql = f"SELECT {first} AS a, -{filtered} AS b FROM events e {rest}"
+        assert site.physical(sql).count(function) == 2
+        assert not site.differs(sql)
+
+
+@pytest.mark.parametrize(
+    "kind",
+    ["TINYINT", "UBIGINT", "HUGEINT", "FLOAT", "DECIMAL(4, 1)", "VARCHAR", "BLOB", "JSON"],
+)
+def test_first_element_keeps_its_type(kind: str) -> None:
+    with cut_site(f"SELECT i AS k, CAST(i::VARCHAR AS {kind}) AS v FROM range(40) r(i)") as site:
+        sql = "SELECT list(v ORDER BY k DESC)[1] AS a FROM events"
+        assert "list" not in site.physical(sql)
+        assert not site.differs(sql)
+        assert site.engine.sql(site.physical(sql)).types == site.oracle.sql(sql).types
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT list(k ORDER BY periodic)[2] AS a FROM events",
+        "SELECT list(k ORDER BY g, periodic)[1] AS a FROM events",
+        "SELECT list(DISTINCT k ORDER BY k)[1] AS a FROM events",
+        "SELECT list(k ORDER BY periodic)[1] FROM events",
+        "SELECT list(i ORDER BY k NULLS FIRST)[1] a FROM range(-1, 3) r(i) LEFT JOIN events ON k=i",
+    ],
+)
+def test_other_elements_are_taken_from_the_list(site: Site, sql: str) -> None:
+    assert "list(" in site.physical(sql)
+    assert not site.differs(sql)
+
+
 @pytest.mark.parametrize("position", ["count(*)", "count(*) + 1", "1 - count(*)", "count(few)"])
 def test_selection_accepts_any_position(site: Site, position: str) -> None:
     sql = f"SELECT list(x ORDER BY x)[{position}] AS a FROM events GROUP BY floor(cbrt(k))"
