@@ -89,9 +89,10 @@ def zone_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> l
     make an expression in the select list differ from its copy in GROUP BY.
     """
     has_instants = "to_timestamp" in text.parsed.calls or may_read(names, TIMESTAMPTZ.name.__eq__)
+    in_utc = [*_utc_calls(text, names), *_durations(text, names)] if has_instants else []
     edits = [
         Edit(start=start, end=end, replacement=f"({placeholders.from_statistics(scan, write)})")
-        for (start, end), scan, write in (_utc_calls(text, names) if has_instants else ())
+        for (start, end), scan, write in in_utc
     ]
     # An operand can contain other conversions, so the inner ones come first.
     for conversion in sorted(_conversions(text, names), key=lambda one: one.span[1] - one.span[0]):
@@ -208,6 +209,31 @@ def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
         elif _clause(call, source[0]) != "where":
             return []
     return found
+
+
+def _durations(text: SplicedText, names: Names) -> list[_Replacement]:
+    """Subtract two TIMESTAMPTZ columns of one table as TIMESTAMPs; see `_utc_calls`."""
+    found: list[_Replacement] = []
+    for call in text.parsed.find_all(exp.Sub):
+        operands = map(unparenthesized, call.iter_expressions())
+        columns = [one for one in operands if isinstance(one, exp.Column)]
+        if [*map(names.type_of, columns)] != [TIMESTAMPTZ, TIMESTAMPTZ]:
+            continue
+        end, start = (_table_column(one, names) if len(one.parts) <= 2 else None for one in columns)
+        span = editable_span(call, text)
+        if not (end and start and span and end[0] is start[0]):
+            return []
+        fast = " - ".join(f"make_timestamp(epoch_us({_sql(one)}))" for one in columns)
+        write = partial(_if_since_1970, fast, text.cut(*span), (end[1], start[1]))
+        found.append((span, end[0], write))
+    return found
+
+
+def _if_since_1970(fast: str, written: str, columns: Sequence[Column], scan: Scan) -> str:
+    # For earlier times, the two types can divide a difference into days and hours differently.
+    ranges = (_measured_range(scan, column) for column in columns)
+    is_large = _known_rows(scan) >= _MIN_ROWS
+    return fast if is_large and all(times and times[0] >= 0 for times in ranges) else written
 
 
 def _unix_column(node: exp.Expr) -> exp.Column | None:

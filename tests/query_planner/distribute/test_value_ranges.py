@@ -198,6 +198,18 @@ def test_calendar_functions_of_extreme_times(limit: str) -> None:
         assert (ADDITION in _checked(site, sql)) is limit.startswith("9999")
 
 
+@pytest.mark.parametrize("limit", ["1970-01-01", "1969-12-31", "infinity", "9999-12-31"])
+def test_durations_are_computed_without_icu_since_1970(limit: str) -> None:
+    later = "ts + to_hours(k % 200 - 100) + to_microseconds(k % 7 - 3)"
+    rows = f"SELECT k, ts, if(k = 9, '{limit}', {later}) AS done FROM ({EVENTS})"
+    with cut_site(rows, rows=ROWS) as site:
+        for sql in (
+            "SELECT (done - (e.ts))::VARCHAR AS d FROM events e WHERE k <> 9 ORDER BY k",
+            "SELECT ts - done AS d FROM events e WHERE k <> 9 GROUP BY e.ts - done ORDER BY 1",
+        ):
+            assert (ADDITION in _checked(site, sql)) is (limit in {"1970-01-01", "9999-12-31"})
+
+
 @pytest.mark.parametrize(
     "sql",
     [
