@@ -15,7 +15,13 @@ from sqlglot import exp
 
 from accel_dask.sql import compose
 from accel_dask.sql.bind.inference import declared_type
-from accel_dask.sql.calls import calls_and_columns, function_of, returns_rows, without_filter
+from accel_dask.sql.calls import (
+    calls_and_columns,
+    function_of,
+    returns_rows,
+    runs_subquery,
+    without_filter,
+)
 from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS, names_of
@@ -47,7 +53,7 @@ _MAX_FRACTIONS: Final = 20
 _MAX_POSITION_DIGITS: Final = 19
 """A longer decimal could overflow when it is multiplied by a count."""
 _ARITHMETIC: Final = (exp.Add, exp.Sub, exp.Mul, exp.Floor, exp.Ceil, exp.Paren)
-_NOT_IN_LAMBDA: Final = (exp.Query, exp.Window, exp.Lambda, exp.Placeholder, exp.Dot, exp.Columns)
+_NOT_IN_LAMBDA: Final = (exp.Window, exp.Lambda, exp.Placeholder, exp.Dot, exp.Columns, exp.Try)
 _SEARCH: Final = (
     "{values}[1 + list_reduce(range(CAST(floor(log2(len({counts}))) AS BIGINT), -1, -1), "
     "lambda {i}, {k}: CASE WHEN list_sum({counts}[:{i} + (1 << {k})]) < {row} "
@@ -209,6 +215,7 @@ def can_be_lambda(part: exp.Expr) -> bool:
         select.args.get("distinct")
         or any(group.args.get("all") for group in clauses_of(select, "group"))
         or part.find(*_NOT_IN_LAMBDA)
+        or runs_subquery(part)
         or any(map(returns_rows, part.walk()))
         or any(isinstance(node, exp.Column) for node in calls_and_columns(part))
         or any(node.name.lower().startswith("accel:") for node in part.find_all(exp.Identifier))

@@ -30,7 +30,7 @@ from accel_dask.sql.functions.table import RANDOM_FUNCTIONS, names_of
 from accel_dask.sql.nodes import bare, clauses_of, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called, span_of
-from accel_dask.sql.types import BIGINT, INTEGER, NATIVE_TIMES, Type
+from accel_dask.sql.types import BIGINT, FLOAT, INTEGER, NATIVE_TIMES, Type
 
 _STRIDE: Final = 61
 """The distance between the sampled values. A prime rarely divides a period in the data."""
@@ -105,6 +105,9 @@ def _first_element_edits(
     is_first = position is not None and (position.kind, position.value) == ("integer", 1)
     whole, source = editable_span(element[0], text), _origin(ordered, names)
     if not (is_first and whole and source and isinstance(order.this, exp.Column)):
+        return
+    kind = names.type_of(order.this)
+    if not kind.name or kind.parts or kind == FLOAT:  # These aggregates would turn -0.0 into 0.0.
         return
     nodes = order.this, ordered.this, ordered, function, call
     spans = [*filter(None, map(span_of, nodes))]

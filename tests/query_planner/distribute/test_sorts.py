@@ -58,7 +58,7 @@ def test_first_element_needs_no_list(site: Site, key: str, function: str, order:
 
 @pytest.mark.parametrize(
     "kind",
-    ["TINYINT", "UBIGINT", "HUGEINT", "FLOAT", "DECIMAL(4, 1)", "VARCHAR", "BLOB", "JSON"],
+    ["TINYINT", "UBIGINT", "HUGEINT", "DOUBLE", "DECIMAL(4, 1)", "VARCHAR", "BLOB", "JSON"],
 )
 def test_first_element_keeps_its_type(kind: str) -> None:
     with cut_site(f"SELECT i AS k, CAST(i::VARCHAR AS {kind}) AS v FROM range(40) r(i)") as site:
@@ -68,9 +68,17 @@ def test_first_element_keeps_its_type(kind: str) -> None:
         assert site.engine.sql(site.physical(sql)).types == site.oracle.sql(sql).types
 
 
+@pytest.mark.parametrize("value", ["-(0::FLOAT)", "-(0::DOUBLE)", "[-(0::DOUBLE)]"])
+@pytest.mark.parametrize("key", ["i", "nullif(i, 7)"])
+def test_first_element_keeps_the_sign_of_zero(value: str, key: str) -> None:
+    with cut_site(f"SELECT i AS k, {key} AS t, {value} AS v FROM range(40) r(i)") as site:
+        assert not site.differs("SELECT list(v ORDER BY t)[1] AS a FROM events")
+
+
 @pytest.mark.parametrize(
     "sql",
     [
+        "SELECT list(k ORDER BY k)[CAST(0.9 * count(*) AS BIGINT)] = ANY([9, 4]) AS a FROM events",
         "SELECT list(k ORDER BY periodic)[2] AS a FROM events",
         "SELECT list(k ORDER BY g, periodic)[1] AS a FROM events",
         "SELECT list(DISTINCT k ORDER BY k)[1] AS a FROM events",

@@ -107,6 +107,7 @@ sites | select n, list_extract(array_agg(ms order by ms), cast(n as bigint)) a f
 sites | select list(ms order by ms)[9000] a, (array_agg(ms order by ms desc))[count(*) // 2 + 1] b from visits
 sites | select site, list_element(list(ms order by ms), -2 - 900) a, array_extract(list(ms order by ms), 3) b from visits group by site
 sites | select site, median(ms) * 2 - median(ms) + quantile_disc(ms, 0.9) + sum(clicks) a from visits group by 1 having a > -1e9 order by a
+sites | select case when median(ms) > all([1, 2]) then median(ms) end a, median(ms) = any([median(ms)]) b from visits
 sites | select site + median(ms) * median(ms) a, median(price) * median(price) from visits group by site order by 1
 sites | select case when count(*) < 0 then list(ms order by ms)[count(*) * 999999999999999999] + list(ms order by ms)[count(*) * 999999999999999999] end a from visits
  | select list(ms order by ms)[2:3] a from visits
@@ -138,6 +139,11 @@ def test_repeated_percentile_is_searched_once(worlds: list[SpreadWorld]) -> None
     sql = f"select case when count(*) > 9 then {element} else {element} + 1 end a from visits"
     assert worlds[0].plan(sql).fragments[0].sql.count("list_reduce") == 1
     assert worlds[0].answer(sql) == worlds[0].expected(sql)
+
+
+def test_repeated_percentile_in_try_is_still_an_error(worlds: list[SpreadWorld]) -> None:
+    with pytest.raises(duckdb.BinderException):
+        worlds[0].run(worlds[0].plan("select try(median(ms) * median(ms)) a from visits"))
 
 
 def test_bitmaps_count_as_cheaper_if_the_query_has_groups(worlds: list[SpreadWorld]) -> None:
