@@ -120,7 +120,8 @@ def planning_gateway(
                 plain.sql(f"FROM {name} WHERE {key} = {value}").to_arrow_table()
                 for (value,) in keys
             ]
-        columns = {column for parts in shards.values() for column in parts[0].column_names}
+        fields = (field for parts in shards.values() for field in parts[0].schema)
+        columns = {field.name for field in fields if not field.type.num_fields}
         declared = {name: tuple(definitions) for name, definitions in rollups.items()}
         world = world_of(
             random.Random(0), plain, shards, replicated, hosts, columns, declared, is_regular=True

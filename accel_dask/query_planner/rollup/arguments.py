@@ -140,8 +140,11 @@ def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) ->
 def _arguments(call: exp.Expr) -> list[exp.Expr]:
     """Return the arguments of `call`, if its node is fully described by them."""
     arguments = list(call.iter_expressions())
+    if isinstance(call, exp.Log | exp.RegexpExtract):  # sqlglot adds a default base or group.
+        return [one for one in arguments if span_of(one) or not one.is_int]
+    side = ["position"] if called(call) in {"ltrim", "rtrim"} else []
     if isinstance(call, exp.Trim | exp.Substring) and (
-        not has_only(call, "this", "expression", "start", "length")
+        not has_only(call, "this", "expression", "start", "length", *side)
         or not all(map(span_of, arguments))
         or arguments != sorted(arguments, key=lambda one: span_of(one) or ())
     ):

@@ -140,7 +140,7 @@ AGGREGATE_ROWS: Final = (
     *_idempotent("bit_or", results.magnitude, partial=_again("bit_or")),
     *_unordered("bit_xor", results.magnitude, partial=_again("bit_xor")),
     *_infallible("product", DOUBLE, partial=_again("product"), takes_distinct=True),
-    *_infallible("any_value", results.first, partial=_again("any_value")),
+    *_infallible("any_value", results.first, partial=_again("any_value"), ignores_duplicates=True),
     *_infallible("arg_max/argmax/max_by", results.one_or_list(2), arity=2,
         partial=_at_extreme("max")),
     *_infallible("arg_min/argmin/min_by", results.one_or_list(2), arity=2,

@@ -25,6 +25,7 @@ from accel_dask.sql.types import (
     INTEGER,
     INTERVAL,
     JSON,
+    NULL,
     NUMBER,
     SOME_DECIMAL,
     TIME,
@@ -45,10 +46,17 @@ _clock = partial(_times, volatility=Volatility.CLOCK)
 _nested = partial(rows, Group.NESTED)
 _others = partial(rows, Group.OTHERS)
 _OF_DOUBLE: Final = ((DOUBLE,),)
-_OF_FRACTION: Final = (*_OF_DOUBLE, (SOME_DECIMAL,))
-_ROUNDED: Final = (*_OF_FRACTION, (DOUBLE, INTEGER), (SOME_DECIMAL, INTEGER))
+_OF_DOUBLES: Final = ((DOUBLE, DOUBLE),)
+_OF_FRACTION: Final = (*_OF_DOUBLE, (FLOAT,), (SOME_DECIMAL,))
+_ROUNDED: Final = (
+    *_OF_FRACTION,
+    *((kind, INTEGER) for kind in (DOUBLE, FLOAT, SOME_DECIMAL, INTEGER, BIGINT)),
+)
 _OF_STRING: Final = ((VARCHAR,),)
 _OF_STRINGS: Final = ((VARCHAR, VARCHAR),)
+_OF_LIST: Final = tuple((list_of(kind),) for kind in (VARCHAR, INTEGER, BIGINT))
+_OF_ELEMENT: Final = (*((kind, kind.element) for (kind,) in _OF_LIST), (list_of(BIGINT), INTEGER))
+_LABELS: Final = Type.of("MAP(VARCHAR, VARCHAR)")
 _TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
 _OF_TIME: Final = tuple((kind,) for kind in _TIMES)
 _OF_INTERVAL: Final = ((INTERVAL,),)
@@ -75,10 +83,11 @@ def _part(field: str, *, spark: str = "", **others: str) -> Portable:
 
 # fmt: off
 SCALAR_ROWS: Final = (
-    *_numbers("""acos acosh asin asinh atan atan2 atanh cbrt cos cosh cot degrees even gamma
-        lgamma log log2 pi radians sin sinh tan tanh""", DOUBLE),
-    *_numbers("exp ln log10 sqrt", DOUBLE, in_measures=_OF_DOUBLE),
-    *_numbers("pow/power", DOUBLE, in_measures=((DOUBLE, DOUBLE),)),
+    *_numbers("acosh asinh atanh cosh cot even gamma lgamma pi sinh tanh", DOUBLE),
+    *_numbers("acos asin atan cbrt cos degrees exp ln log10 log2 radians sin sqrt tan", DOUBLE,
+        in_measures=_OF_DOUBLE),
+    *_numbers("log", DOUBLE, in_measures=(*_OF_DOUBLE, *_OF_DOUBLES)),
+    *_numbers("atan2 pow/power", DOUBLE, in_measures=_OF_DOUBLES),
     *_numbers("abs", results.magnitude),
     *_numbers("ceil/ceiling floor", results.whole, in_measures=_OF_FRACTION),
     *_numbers("round", results.rounded, in_measures=_ROUNDED),
@@ -102,12 +111,13 @@ SCALAR_ROWS: Final = (
     *_numbers("random", DOUBLE, volatility=Volatility.VOLATILE),
 
     *_strings("""bin chr concat_ws decode format_bytes formatreadabledecimalsize
-        formatreadablesize hex/to_hex left_grapheme ltrim md5 nfc_normalize overlay regexp_escape
-        reverse right_grapheme rtrim sha1 sha256 substring_grapheme to_base64/base64 translate
-        url_decode url_encode""", VARCHAR),
+        formatreadablesize hex/to_hex left_grapheme nfc_normalize overlay regexp_escape
+        right_grapheme sha1 sha256 substring_grapheme to_base64/base64 url_encode""", VARCHAR),
+    *_strings("md5 reverse url_decode", VARCHAR, in_measures=_OF_STRING),
+    *_strings("ltrim rtrim", VARCHAR, in_measures=(*_OF_STRING, *_OF_STRINGS)),
     *_strings("left right", VARCHAR, in_measures=_with_integer(VARCHAR)),
     *_strings("regexp_replace", VARCHAR, in_measures=((VARCHAR,) * 3, (VARCHAR,) * 4)),
-    *_strings("replace", VARCHAR, in_measures=((VARCHAR,) * 3,)),
+    *_strings("replace translate", VARCHAR, in_measures=((VARCHAR,) * 3,)),
     *_strings("split_part", VARCHAR, in_measures=_with_integer(VARCHAR, VARCHAR)),
     *_strings("substring/substr", VARCHAR, in_measures=(*_with_integer(VARCHAR),
         *_with_integer(VARCHAR, INTEGER), *_with_integer(VARCHAR, BIGINT))),
@@ -117,7 +127,7 @@ SCALAR_ROWS: Final = (
     *_strings("icu_sort_key", VARCHAR, in_measures=_OF_STRINGS),
     *_strings("concat", results.concatenated),
     *_strings("length/len/char_length/character_length", BIGINT, leakproof=(VARCHAR,),
-        in_measures=_OF_STRING,
+        in_measures=(*_OF_STRING, *_OF_LIST),
         fallback=Portable((VARCHAR,), {"standard": "CHAR_LENGTH({0})", "trino": "length({0})"},
             bits=40)),
     *_strings("bit_length length_grapheme", BIGINT),
@@ -140,7 +150,8 @@ SCALAR_ROWS: Final = (
     *_strings("format lpad rpad", VARCHAR, is_sized=True),
     *_strings("printf", VARCHAR, is_sized=True, in_measures=((VARCHAR, DOUBLE),)),
 
-    *_times("date_diff/datediff", BIGINT, in_measures=tuple((VARCHAR, t, t) for t in _TIMES)),
+    *_times("date_diff/datediff date_sub/datesub", BIGINT,
+        in_measures=tuple((VARCHAR, t, t) for t in _TIMES)),
     *_times("year", BIGINT, leakproof=_ALL_TIMES, in_measures=_OF_INTERVAL,
         fallback=_part("YEAR")),
     *_times("quarter", BIGINT, leakproof=_ALL_TIMES, fallback=_part("QUARTER")),
@@ -164,7 +175,7 @@ SCALAR_ROWS: Final = (
     *_times("minute", BIGINT, leakproof=_TIMES, in_measures=_OF_INTERVAL,
         fallback=_part("MINUTE")),
     *_times("second", BIGINT, fallback=_part("SECOND")),
-    *_times("""century date_sub/datesub days_in_month decade epoch_ns era isoyear
+    *_times("""century days_in_month decade epoch_ns era isoyear
         microsecond millennium millisecond nanosecond timezone_hour timezone_minute yearweek""",
         BIGINT),
     *_times("""normalized_interval to_centuries to_days to_decades to_hours to_microseconds
@@ -200,11 +211,16 @@ SCALAR_ROWS: Final = (
     *_nested("""list_distinct/array_distinct list_filter/array_filter list_reverse/array_reverse
         list_reverse_sort/array_reverse_sort list_slice/array_slice list_sort/array_sort""",
         results.same_list),
-    *_nested("""json_contains json_valid list_bool_and list_bool_or
-        list_contains/array_contains/array_has/list_has list_has_all/array_has_all
-        list_has_any/array_has_any map_contains struct_contains/struct_has""", BOOLEAN),
-    *_nested("array_length list_count", BIGINT),
-    *_nested("list_position/array_indexof/array_position/list_indexof struct_position", INTEGER),
+    *_nested("""json_contains list_bool_and list_bool_or list_has_all/array_has_all
+        list_has_any/array_has_any struct_contains/struct_has""", BOOLEAN),
+    *_nested("json_valid", BOOLEAN, in_measures=(*_OF_STRING, (JSON,))),
+    *_nested("list_contains/array_contains/array_has/list_has", BOOLEAN, in_measures=_OF_ELEMENT),
+    *_nested("map_contains", BOOLEAN, in_measures=((_LABELS, VARCHAR),)),
+    *_nested("array_length", BIGINT, in_measures=_OF_LIST),
+    *_nested("list_count", BIGINT),
+    *_nested("list_position/array_indexof/array_position/list_indexof", INTEGER,
+        in_measures=(*_OF_ELEMENT, *((*kinds, NULL) for kinds in _OF_LIST))),
+    *_nested("struct_position", INTEGER),
     *_nested("cardinality list_unique/array_unique", Type.of("UBIGINT")),
     *_nested("""list_cosine_distance list_cosine_similarity list_distance
         list_inner_product/list_dot_product list_product list_stddev_pop list_stddev_samp list_sum

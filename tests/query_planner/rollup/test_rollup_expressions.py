@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from itertools import product
 
 import duckdb
 import pytest
@@ -68,6 +69,9 @@ both | select upper(name), min(id) from events group by name
 paths | select max(payload->'a'->>'b'), min(coalesce(payload->'a'->>'b', '')) from events
 paths | select payload->>'$.a.b', payload->>'a.b', count(*) from events group by 1, 2
 names | select (price > latency) is not true, (name is not null) = false, count(*) from events group by 1, 2
+both | select upper(name) u, any_value(name) n, any_value(site) filter (site = 1) s from events group by 1
+json | select kind, any_value(label) l, sum(price) from events join kinds on payload->>'kind' = kind group by 1
+ | select site, any_value(ts) is null t from events group by 1
  | select payload->>'$.b.a', count(*) from events group by 1
  | select payload->'$.a.b', count(*) from events group by 1
  | select id::bigint % 2 k, count(*) from events group by grouping sets (id::bigint % 2, id::int8 % 2)
@@ -112,18 +116,27 @@ def test_stored_expressions_give_duckdbs_result(worlds: list[SpreadWorld], case:
         assert sorted(found.rows) == sorted(expected.rows)
 
 
-@pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
-def test_each_dialect_reads_the_rollup_that_it_requires(dialect: str) -> None:
-    keys = [
-        "CASE WHEN price < 10 THEN 'low' WHEN price < 50 THEN 'mid' ELSE 'high' END",
-        "substring(note, 6, 1)",
-        "left(note, 6)",
-        "floor(quantity / 4)",
-        "id % 4",
-        "round(price / 10)",
-    ]
-    if dialect != "mysql":
-        keys += ["split_part(note, ' ', 2)", """('{"n": ' || id % 2 || '}')::json ->> 'n'"""]
+KEYS = [
+    "CASE WHEN price < 10 THEN 'low' WHEN price < 50 THEN 'mid' ELSE 'high' END",
+    "substring(note, 6, 1)",
+    "left(note, 6)",
+    "floor(quantity / 4)",
+    "id % 4",
+    "round(price / 10)",
+    "floor(log10(discount + 1) * 9)",
+    "left(ltrim(note), 6)",
+]
+KEYS_WITHOUT_MYSQL = ["split_part(note, ' ', 2)", """('{"n": ' || id % 2 || '}')::json ->> 'n'"""]
+
+
+@pytest.mark.parametrize(
+    ("dialect", "keys"),
+    [
+        *product(["duckdb", "postgres", "mysql"], [KEYS]),
+        *product(["duckdb", "postgres"], [KEYS_WITHOUT_MYSQL]),
+    ],
+)
+def test_each_dialect_reads_the_rollup_that_it_requires(dialect: str, keys: list[str]) -> None:
     statements = [f"SELECT {key} AS k, count(*) AS n FROM sales GROUP BY 1" for key in keys]
     rollups = []
     with planning_gateway(1, {}) as gateway:
@@ -141,6 +154,19 @@ def test_each_dialect_reads_the_rollup_that_it_requires(dialect: str) -> None:
             found = gateway.world.run(plan)
             assert plan.datasets[0].rollup
             assert (found.types, sorted(found.rows)) == (rows.types, sorted(rows.rows))
+
+
+@pytest.mark.parametrize("condition", ["'b' = ANY(tags)", "'b' <> ALL(tags)"])
+def test_postgres_searches_of_arrays_are_stored(condition: str) -> None:
+    tags = "[['a', 'b'], ['a', NULL], [], NULL, [i::VARCHAR]][i % 5 + 1]"
+    tables = {"events": (f"SELECT i AS id, {tags} AS tags FROM range(900) t(i)", "id % 2")}
+    stored = (
+        "tags: list_contains(tags, 'b'), len(tags), list_position(tags, NULL) IS NULL; count(*)"
+    )
+    with planning_gateway(1, {"events": [stored]}, tables=tables, replicated=set()) as gateway:
+        plan = gateway.plan(f"SELECT count(*) FROM events WHERE {condition}", "postgres")
+        assert plan.datasets[0].rollup
+        assert gateway.world.run(plan).rows == [repr((180 if "ANY" in condition else 360,))]
 
 
 def test_postgres_casts_of_strings_are_stored_with_their_checks(

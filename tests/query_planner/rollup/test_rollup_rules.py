@@ -144,7 +144,8 @@ sum() of an expression of x is not a measure | select sum(x + 1) from flights
 sum(big) is not a measure | select sum(big) from flights
 min(at) is not a measure | select min("at") from flights
 at is used at a finer grain than day | select count(distinct "at") from flights
-any_value(carrier) is not a measure | select any_value(carrier) from flights
+first(carrier) is not a measure | select first(carrier) from flights
+x is not a dimension | select any_value(x) from flights
 string_agg has additional arguments | select string_agg(name, ',' order by name) from flights
 max has additional arguments | select max(name, 2) from flights
 x is not a dimension | select count(distinct x) from flights

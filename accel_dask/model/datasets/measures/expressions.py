@@ -62,6 +62,11 @@ round a longer literal differently.
 """
 _EXACT_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?")
 _JSON_PATH: Final = re.compile(r"'\$(?:\.[A-Za-z_]\w*)+'", re.ASCII)
+_OF_DOCUMENT: Final = {"json_array_length": Type.of("UBIGINT"), "json_type": VARCHAR}
+"""The result types of the JSON functions whose path is optional."""
+_JSON_RESULTS: Final = _OF_DOCUMENT | {
+    ARROWS["->"]: types.JSON, ARROWS["->>"]: VARCHAR, "json_exists": BOOLEAN, "json_value": VARCHAR,
+}  # fmt: skip
 _TRUTHS: Final = {"true": True, "1": True, "false": False, "0": False}
 _COMMUTATIVE: Final = frozenset(["+", "*", "=", "<>", "AND", "OR"])
 _NEGATED: Final = {"=": "<>", "<>": "=", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
@@ -327,19 +332,24 @@ def _concatenation(node: Expression) -> tuple[Type, list[str]]:
 
 def _json_member(node: Expression) -> tuple[Type, list[str]]:
     document, path = node.operands[0], node.operands[-1]
+    kind, is_arrow = _JSON_RESULTS[node.operator], node.operator in ARROWS.values()
     if document.operator == "CAST" and document.type == types.JSON:
         document = document.operands[0] if document.operands[0].type == VARCHAR else document
+    is_json = document.type in {VARCHAR, types.JSON}
+    if is_json and node.operator in _OF_DOCUMENT and len(node.operands) == 1:
+        return kind, [document.key]
     # A path with a wildcard returns a list.
-    is_path = path.operator in {"STRING", "NUMBER"} and "*" not in path.value
-    if len(node.operands) != 2 or document.type not in {VARCHAR, types.JSON} or not is_path:
+    is_path = path.operator == "STRING" and "*" not in path.value
+    is_index = is_arrow and path.operator == "NUMBER"
+    if len(node.operands) != 2 or not is_json or not (is_path or is_index):
         raise _unsupported(node.operator, node.operands)
     keys = [document.key, path.value]
-    if _JSON_PATH.fullmatch(path.value):
+    if is_arrow and _JSON_PATH.fullmatch(path.value):
         first, *others = (f"'$.{name}'" for name in path.value[3:-1].split("."))
         keys = [document.key, first]
         for member in others:
             keys = [_key(ARROWS["->"], *keys), member]
-    return types.JSON if node.operator == ARROWS["->"] else VARCHAR, keys
+    return kind, keys
 
 
 def _subscript(node: Expression) -> tuple[Type, list[str]]:
@@ -358,7 +368,7 @@ def _by_signature(node: Expression) -> tuple[Type, list[str]]:
     kinds, keys = tuple(one.type for one in operands), [one.key for one in operands]
     signatures = row.in_measures if row else [_SIGNATURES.get(node.operator)]
     general = tuple(types.SOME_DECIMAL if one.kind is Kind.DECIMAL else one for one in kinds)
-    is_listed = general in signatures and "NULL" not in keys
+    is_listed = general in signatures and keys.count("NULL") == kinds.count(NULL)
     if not is_listed or not (kind := row.result_of(kinds) if row else BOOLEAN).name:
         raise _unsupported(node.operator, node.operands)
     return kind, keys
@@ -375,11 +385,11 @@ _RULES: Final[dict[str, Callable[[Expression], tuple[Type, list[str]]]]] = {
     **dict.fromkeys(["=", "<>", "<", "<=", ">", ">=", "BETWEEN", "IN"], _comparison),
     **dict.fromkeys(["coalesce", "greatest", "least"], _choice),
     **dict.fromkeys(["||", "concat"], _concatenation),
-    **dict.fromkeys(ARROWS.values(), _json_member),
+    **dict.fromkeys(_JSON_RESULTS, _json_member),
     SUBSCRIPT: _subscript,
     "CASE": _case,
     "IS NULL": lambda node: (BOOLEAN, [node.operands[0].key]),
-    "date_diff": _date_diff,
+    **dict.fromkeys(["date_diff", "date_sub"], _date_diff),
     "nullif": _nullif,
     **dict.fromkeys(_FIXED_ARGUMENTS, _with_fixed_argument),
 }

@@ -63,8 +63,8 @@ SUBSCRIPT: Final = "[]"
 """The operator that reads a field of a struct, an element of a list or a value of a map."""
 CASTS: Final = frozenset(["CAST", "TRY_CAST"])
 KEEPS_VALUES: Final = frozenset([
-    "||", "concat", "lower", "nullif", "replace", "strip_accents", "trim", "upper",
-    SORT_KEY,
+    "||", "concat", "lower", "ltrim", "md5", "nullif", "replace", "reverse", "rtrim",
+    "strip_accents", "translate", "trim", "upper", "url_decode", SORT_KEY,
 ])  # fmt: skip
 """The functions whose result has about as many distinct values as their argument."""
 LITERALS: Final = frozenset(["NUMBER", "STRING", "BOOLEAN", "NULL"])
