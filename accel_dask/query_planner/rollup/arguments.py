@@ -140,7 +140,7 @@ def _converted(node: exp.Expr, resolve: Resolve, leaves: Container[int] = ()) ->
 def _arguments(call: exp.Expr) -> list[exp.Expr]:
     """Return the arguments of `call`, if its node is fully described by them."""
     arguments = list(call.iter_expressions())
-    if isinstance(call, exp.Log | exp.RegexpExtract):  # sqlglot adds a default base or group.
+    if isinstance(call, exp.Log | exp.RegexpExtract | exp.UnixToTime):  # sqlglot adds a number.
         return [one for one in arguments if span_of(one) or not one.is_int]
     side = ["position"] if called(call) in {"ltrim", "rtrim"} else []
     if isinstance(call, exp.Trim | exp.Substring) and (

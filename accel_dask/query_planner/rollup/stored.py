@@ -118,7 +118,7 @@ def _is_period(node: Expression, unix: Set[str]) -> bool:
 
 def is_epoch(node: Expression) -> bool:
     """Return whether `node` converts a time to a Unix time."""
-    return node.operator in {"epoch", "epoch_us"} and node.operands[0].type.is_time
+    return node.operator in {"epoch", "epoch_ms", "epoch_us"} and node.operands[0].type.is_time
 
 
 def stored_times(routes: Sequence[DatasetRoute]) -> frozenset[int]:

@@ -38,12 +38,21 @@ CONSTANTS = {
     "icu_sort_key": {1: "'und-u-ks-level1'"},
     "printf": {0: "'%.15g'"},
     "regexp_extract": {1: "'(a)'", 2: "1"},
+    "regexp_matches": {2: "'i'"},
     "regexp_replace": {3: "'g'"},
     "round": {1: "-1"},
     "trunc": {1: "1"},
 }
 """The arguments that must be constants, by their positions."""
-JSON_CALLS = [
+WITH_OWN_RULES = [
+    "c0_0 % 0.2",
+    "c1_0 - c1_0 % 2",
+    "c2_0 - c2_0 % 0.2",
+    "epoch(c8_0 + c3_1 * INTERVAL '90 minutes')",
+    "epoch(INTERVAL '1 month' * c0_0)",
+    "list_extract(c10_0, 1)",
+    "array_extract(c11_0, -1)",
+    "json_extract(to_json(c13_0), 'a')",
     *(f"{name}(c6_0)" for name in ("json_array_length", "json_type")),
     *(
         f"{name}(c6_0, {path})"
@@ -84,7 +93,7 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
         yield connection
 
 
-@pytest.mark.parametrize("call", [*_calls(), *JSON_CALLS])
+@pytest.mark.parametrize("call", [*_calls(), *WITH_OWN_RULES])
 def test_call_reads_its_dimension(plain: duckdb.DuckDBPyConnection, call: str) -> None:
     cuts = {"events": [plain.sql("FROM events").to_arrow_table()]}
     declared = {"events": (f"stored: {call}; count(*)",)}

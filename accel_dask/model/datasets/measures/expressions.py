@@ -67,6 +67,10 @@ _OF_DOCUMENT: Final = {"json_array_length": Type.of("UBIGINT"), "json_type": VAR
 _JSON_RESULTS: Final = _OF_DOCUMENT | {
     ARROWS["->"]: types.JSON, ARROWS["->>"]: VARCHAR, "json_exists": BOOLEAN, "json_value": VARCHAR,
 }  # fmt: skip
+_SUBSCRIPTS: Final = {
+    "array_extract": Kind.LIST, "list_extract": Kind.LIST, "struct_extract": Kind.STRUCT,
+}  # fmt: skip
+"""The functions that are equivalent to a subscript, if they are applied to this kind of value."""
 _TRUTHS: Final = {"true": True, "1": True, "false": False, "0": False}
 _COMMUTATIVE: Final = frozenset(["+", "*", "=", "<>", "AND", "OR"])
 _NEGATED: Final = {"=": "<>", "<>": "=", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
@@ -82,10 +86,12 @@ _SIGNATURES: Final = {
     "NOT": (BOOLEAN,),
 }
 """The operand types of the logical operators. For functions, see `Function.in_measures`."""
+_FACTORS: Final = (types.INTEGER, types.BIGINT, DOUBLE)
 _TIME_ARITHMETIC: Final = frozenset([
     *((left, "-", right) for left, right in product(types.NATIVE_TIMES, repeat=2)),
     *product([*types.NATIVE_TIMES, INTERVAL], "+-", [INTERVAL]),
     *product([DATE], "+-", [types.INTEGER]),
+    *product([INTERVAL], "*", _FACTORS), *product(_FACTORS, "*", [INTERVAL]),
 ])  # fmt: skip
 """The supported operations on times, each as the left type, the operator and the right type."""
 _FIXED_ARGUMENTS: Final = {
@@ -153,6 +159,8 @@ def _operation(node: Expression) -> Expression:
     same = node
     if node.operator == "NOT" and (opposite := _NEGATED.get(node.operands[0].operator)):
         same = replace(node.operands[0], operator=opposite)
+    if len(node.operands) == 2 and _SUBSCRIPTS.get(node.operator) is node.operands[0].type.kind:
+        same = replace(node, operator=SUBSCRIPT)
     kind, keys = _RULES.get(same.operator, _by_signature)(same)
     return replace(node, type=kind.plain, key=_key(same.operator, *keys))
 
@@ -257,9 +265,9 @@ def _arithmetic(node: Expression) -> tuple[Type, list[str]]:
         return results.operator(name)([left.type, right.type]), [left.key, right.key]
     kind = types.arithmetic_type(name, left.type, right.type)
     is_whole = left.type.kind is right.type.kind is Kind.INTEGER
-    if name in {"+", "-"}:
+    if name in {"+", "-", "%"}:
         _common_type(name, node.operands)  # DuckDB would round a decimal that does not fit.
-    if has_null or (name in {"//", "%"} and not is_whole):
+    if has_null or (name == "//" and not is_whole):
         kind = UNKNOWN
     if not kind.name or kind.scale >= MAX_DIGITS:
         raise _unsupported(name, node.operands)
@@ -352,6 +360,14 @@ def _json_member(node: Expression) -> tuple[Type, list[str]]:
     return kind, keys
 
 
+def _document(node: Expression) -> tuple[Type, list[str]]:
+    """Type `to_json(x)`, through which the PostgreSQL dialect reads a struct or a map."""
+    value, *others = node.operands
+    if others or value.operator != "COLUMN" or not value.type.parts:
+        raise _unsupported(node.operator, node.operands)
+    return types.JSON, [value.key]
+
+
 def _subscript(node: Expression) -> tuple[Type, list[str]]:
     value, index = node.operands
     name = unquoted(index.value) if index.operator == "STRING" else None
@@ -391,11 +407,12 @@ _RULES: Final[dict[str, Callable[[Expression], tuple[Type, list[str]]]]] = {
     "IS NULL": lambda node: (BOOLEAN, [node.operands[0].key]),
     **dict.fromkeys(["date_diff", "date_sub"], _date_diff),
     "nullif": _nullif,
+    "to_json": _document,
     **dict.fromkeys(_FIXED_ARGUMENTS, _with_fixed_argument),
 }
 """For each operator, the function that returns its result type and the keys of its operands."""
 OPERATORS: Final = names_where(lambda row: row.in_measures).union(
-    _RULES, _SIGNATURES, LITERALS, CASTS, ["COLUMN"]
+    _RULES, _SIGNATURES, _SUBSCRIPTS, LITERALS, CASTS, ["COLUMN"]
 )
 """The operators and functions that a measure or a dimension can contain."""
 

@@ -64,7 +64,7 @@ SUBSCRIPT: Final = "[]"
 CASTS: Final = frozenset(["CAST", "TRY_CAST"])
 KEEPS_VALUES: Final = frozenset([
     "||", "concat", "lower", "ltrim", "md5", "nullif", "replace", "reverse", "rtrim",
-    "strip_accents", "translate", "trim", "upper", "url_decode", SORT_KEY,
+    "strip_accents", "to_json", "translate", "trim", "upper", "url_decode", SORT_KEY,
 ])  # fmt: skip
 """The functions whose result has about as many distinct values as their argument."""
 LITERALS: Final = frozenset(["NUMBER", "STRING", "BOOLEAN", "NULL"])

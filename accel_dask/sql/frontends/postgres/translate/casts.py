@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.sql.compose import Number, Sql, number, string
+from accel_dask.sql.frontends.constructs import Reference
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import TypeName
@@ -442,8 +443,10 @@ def in_zone(value: Value, zone: str) -> Value:
 
 
 def _duckdb_cast(value: Value, to: PgType) -> Value:
-    is_nested = to in _DOCUMENTS and value.type in _DOCUMENTS
-    return composed("to_json({0})" if is_nested else f"CAST({{0}} AS {to.engine})", to, value)
+    if to not in _DOCUMENTS or value.type not in _DOCUMENTS:
+        return composed(f"CAST({{0}} AS {to.engine})", to, value)
+    is_column = to == types.JSON and isinstance(value.sql, Reference)
+    return replace(composed("to_json({0})", to, value), nested=value if is_column else None)
 
 
 def _has_same_text_format(context: Context, source: PgType, to: PgType) -> bool:

@@ -6,6 +6,8 @@ import re
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from accel_dask.sql.compose import Sql, listed, number, string
 from accel_dask.sql.frontends.duckdb.sized_calls import MAX_WIDTH
 from accel_dask.sql.frontends.postgres import types
@@ -28,7 +30,10 @@ from accel_dask.sql.frontends.postgres.translate.values import (
     with_fast_paths,
 )
 from accel_dask.sql.frontends.postgres.types import PgType
+from accel_dask.sql.types import VARCHAR, Type
 
+_PLAIN_FIELDS: Final = frozenset(["BIGINT", "BOOLEAN", "INTEGER", "SMALLINT", "VARCHAR"])
+"""The DuckDB types whose cast to text gives the same string as their conversion to JSON."""
 _PIECE: Final = re.compile(r"\\.|\[:\w+:\]|\[\^?\]?|\(\?.|.", re.DOTALL)
 _CLASSES: Final = {
     r"\w": r"\pL\p{Nd}_", r"\d": "0-9", r"\s": r"\s\v", "[:alpha:]": r"\pL", "[:digit:]": "0-9",
@@ -326,7 +331,7 @@ def _split_part(_: Context, value: Value, separator: Value, position: Value) -> 
     return composed(template, types.TEXT, value, separator, position)
 
 
-def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value:
+def _json_member(kind: PgType, context: Context, document: Value, key: Value) -> Value:
     known = key.known("a JSON key")
     if known is None:
         return null(kind)
@@ -339,8 +344,33 @@ def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value
         )
     else:
         path = f'$."{known}"'
-    name = "json_extract" if kind != types.TEXT else "json_extract_string"
-    return composed(f"{name}({{0}}, {{path}})", kind, document, path=string(path))
+    field = _field(document.nested, known) if document.nested and key.type != types.INT4 else None
+    if kind != types.TEXT:
+        member = composed("json_extract({0}, {path})", kind, document, path=string(path))
+        return replace(member, nested=field)
+    if field and field.type.engine in _PLAIN_FIELDS:  # This is ten times as fast as `to_json`.
+        return convert(context, field, kind)
+    return composed("json_extract_string({0}, {path})", kind, document, path=string(path))
+
+
+def _field(nested: Value, name: str) -> Value | None:
+    """Return the field of a struct, or the value of a map, that has the JSON key `name`."""
+    kind = Type.of(nested.type.engine)
+    parts = dict(kind.parts)
+    is_map = not kind.fields and parts.get("key") == VARCHAR
+    found = parts["value"] if is_map else dict(kind.fields).get(name)
+    if found is None:
+        return None
+    return composed("{0}[{name}]", types.of_engine(found.name), nested, name=string(name))
+
+
+def _array_element(_: Context, values: Value, index: Value) -> Value:
+    """Translate `values[index]`. DuckDB would count a negative index from the end."""
+    assert values.type.element is not None
+    kind = replace(values.type.element, precision=0)
+    if index.text and index.text.isdecimal():
+        return composed("list_extract({0}, {1})", kind, values, index.bare)
+    return composed("list_extract({0}, greatest({1}, 0))", kind, values, index)
 
 
 def _quote_ident(_: Context, name: Value) -> Value:
@@ -423,7 +453,7 @@ STRING_FUNCTIONS: Final = (
     ),
     *declare("array_lower", "array int4 > int4", "CASE WHEN {1} = 1 AND len({0}) > 0 THEN 1 END"),
     *declare("unnest", "array > element"),
-    *declare("[]", "array int8 > element", "list_extract({0}, greatest({1}, 0))"),
+    *declare("[]", "array int8", _array_element),
     *declare(
         "[]",
         "array int8 int8 > same",

@@ -108,6 +108,8 @@ class Value(Struct, frozen=True):
 
     It is None for all other values.
     """
+    nested: Value | None = None
+    """The column, or the field of a column, from which this json was converted."""
 
     @property
     def opaque(self) -> Value:
