@@ -289,13 +289,23 @@ def _common_number(left: Type, right: Type) -> Type:
         for one, other in ((left, right), (right, left)):
             if other.literal is None and one.literal is not None and one.literal in other.integers:
                 return other
-        is_known = left.name and right.name and left.is_unsigned == right.is_unsigned
-        return max(left, right, key=lambda one: one.bits).plain if is_known else _SOME_INTEGER
+        return _common_integer(left, right) if left.name and right.name else _SOME_INTEGER
     scale = max(left.scale, right.scale)
     digits = scale + max(left.precision - left.scale, right.precision - right.scale)
     # If the digits do not fit, DuckDB gives up either decimal places or leading digits.
     is_known = left.name and right.name and digits <= MAX_DIGITS
     return decimal(digits, scale) if is_known else SOME_DECIMAL
+
+
+def _common_integer(left: Type, right: Type) -> Type:
+    wider = max(left, right, key=lambda one: (one.bits, one.is_unsigned))
+    if left.is_unsigned == right.is_unsigned:
+        return wider.plain
+    if left.literal is not None or right.literal is not None:
+        return _SOME_INTEGER
+    # For a narrower unsigned type, arithmetic and `coalesce` choose different types.
+    doubled = {32: BIGINT, 64: HUGEINT}.get(wider.bits, _SOME_INTEGER)
+    return doubled if wider.is_unsigned else wider
 
 
 def arithmetic_type(operator: str, left: Type, right: Type) -> Type:

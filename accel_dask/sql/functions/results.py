@@ -95,7 +95,7 @@ def _time_arithmetic(sign: str, left: Type, right: Type) -> Type:
         return left
     if left == types.DATE and right.is_number:
         return left
-    if left in types.NATIVE_TIMES and right == types.INTERVAL:
+    if left in {*types.NATIVE_TIMES, types.TIMESTAMP_NS} and right == types.INTERVAL:
         return types.TIMESTAMP if left == types.DATE else left
     if left.is_time and (left == right or {left, right}.issubset(types.NATIVE_TIMES)):
         return types.BIGINT if left == right == types.DATE else types.INTERVAL

@@ -30,6 +30,7 @@ from accel_dask.sql.types import (
     SOME_DECIMAL,
     TIME,
     TIMESTAMP,
+    TIMESTAMP_NS,
     TIMESTAMPTZ,
     TIMETZ,
     UUID,
@@ -58,7 +59,7 @@ _OF_LIST: Final = tuple((list_of(kind),) for kind in (VARCHAR, INTEGER, BIGINT))
 _OF_ELEMENT: Final = (*((kind, kind.element) for (kind,) in _OF_LIST), (list_of(BIGINT), INTEGER))
 _LABELS: Final = Type.of("MAP(VARCHAR, VARCHAR)")
 _TIMES: Final = (DATE, TIMESTAMP, TIMESTAMPTZ)
-_OF_TIME: Final = tuple((kind,) for kind in _TIMES)
+_OF_TIME: Final = tuple((kind,) for kind in (*_TIMES, TIMESTAMP_NS))
 _OF_INTERVAL: Final = ((INTERVAL,),)
 """A rollup stores the parts of intervals only. Its time buckets provide the parts of times."""
 _ALL_TIMES: Final = (*_TIMES, *(Type.of(f"TIMESTAMP_{unit}") for unit in ("S", "MS", "NS")))
@@ -152,7 +153,7 @@ SCALAR_ROWS: Final = (
     *_strings("printf", VARCHAR, is_sized=True, in_measures=((VARCHAR, DOUBLE),)),
 
     *_times("date_diff/datediff date_sub/datesub", BIGINT,
-        in_measures=tuple((VARCHAR, t, t) for t in _TIMES)),
+        in_measures=tuple((VARCHAR, t, t) for (t,) in _OF_TIME)),
     *_times("year", BIGINT, leakproof=_ALL_TIMES, in_measures=_OF_INTERVAL,
         fallback=_part("YEAR")),
     *_times("quarter", BIGINT, leakproof=_ALL_TIMES, fallback=_part("QUARTER")),
@@ -192,7 +193,7 @@ SCALAR_ROWS: Final = (
         in_measures=(*_OF_TIME, *_OF_INTERVAL)),
     *_times("epoch", DOUBLE, leakproof=_TIMES, in_measures=(*_OF_TIME, *_OF_INTERVAL)),
     *_times("julian", DOUBLE),
-    *_times("epoch_ms", results.epoch_ms, in_measures=_OF_TIME),
+    *_times("epoch_ms", results.epoch_ms, in_measures=tuple((kind,) for kind in _TIMES)),
     *_times("make_time", TIME),
     *_times("make_timestamp make_timestamp_ms", TIMESTAMP),
     *_times("make_timestamptz to_timestamp", TIMESTAMPTZ),

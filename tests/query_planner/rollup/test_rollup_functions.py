@@ -29,6 +29,8 @@ VALUES = {
     "INTEGER[]": ["[1, NULL]", "[2, 1]", "[]"],
     "BIGINT[]": ["[1, NULL]", "[2, 1]", "[]"],
     "MAP(VARCHAR, VARCHAR)": ["MAP {'a': NULL}", "MAP {'b': 'a'}", "MAP {}"],
+    "TIMESTAMP_NS": ["'2024-01-31 23:00:00.000000999'", "'2024-03-01'", "'1969-05-05 01:00:00.5'"],
+    "UINTEGER": ["0", "7", "4294967295"],
 }
 """Three values of each type. The table has them and NULL in all combinations of two columns."""
 CONSTANTS = {
@@ -50,6 +52,9 @@ WITH_OWN_RULES = [
     "c2_0 - c2_0 % 0.2",
     "epoch(c8_0 + c3_1 * INTERVAL '90 minutes')",
     "epoch(INTERVAL '1 month' * c0_0)",
+    "epoch(c14_0 - c14_1)",
+    "c14_0 + INTERVAL '1 month' > c14_1",
+    "c15_0 * c3_1",
     "list_extract(c10_0, 1)",
     "array_extract(c11_0, -1)",
     "json_extract(to_json(c13_0), 'a')",

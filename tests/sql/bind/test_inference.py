@@ -6,6 +6,7 @@ import os
 import random
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from itertools import permutations
 from typing import Any
 
 import duckdb
@@ -149,6 +150,14 @@ def test_random_expressions(database: duckdb.DuckDBPyConnection) -> None:
     drawn = (expression(draw.choice([1, 1, 2]), draw.choice(pools)) for _ in range(500 * ROUNDS))
     found = compare(database, (f"SELECT {one} FROM t" for one in drawn))
     assert sum(bool(kind.name) for kind in found.values()) > 120
+
+
+def test_signed_with_unsigned_integers(database: duckdb.DuckDBPyConnection) -> None:
+    pairs = permutations([name for name in NUMBERS if name[0] in "iu"], 2)
+    forms = ["{} * {}", "{} // {}", "coalesce({}, {})"]
+    found = compare(database, (f"SELECT {x.format(*pair)} FROM t" for pair in pairs for x in forms))
+    assert found["SELECT u32 * i32 FROM t"].name == "BIGINT"
+    assert found["SELECT i16 * u8 FROM t"].name == "SMALLINT"
 
 
 def test_every_type_name_in_a_cast(database: duckdb.DuckDBPyConnection) -> None:

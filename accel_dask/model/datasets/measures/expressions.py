@@ -89,7 +89,8 @@ _SIGNATURES: Final = {
 _FACTORS: Final = (types.INTEGER, types.BIGINT, DOUBLE)
 _TIME_ARITHMETIC: Final = frozenset([
     *((left, "-", right) for left, right in product(types.NATIVE_TIMES, repeat=2)),
-    *product([*types.NATIVE_TIMES, INTERVAL], "+-", [INTERVAL]),
+    (types.TIMESTAMP_NS, "-", types.TIMESTAMP_NS),
+    *product([*types.NATIVE_TIMES, types.TIMESTAMP_NS, INTERVAL], "+-", [INTERVAL]),
     *product([DATE], "+-", [types.INTEGER]),
     *product([INTERVAL], "*", _FACTORS), *product(_FACTORS, "*", [INTERVAL]),
 ])  # fmt: skip
