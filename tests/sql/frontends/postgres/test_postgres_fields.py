@@ -63,6 +63,15 @@ def test_field_equals_the_member_of_the_document(
     assert (found.types, found.fetchall()) == (expected.types, expected.fetchall())
 
 
+@pytest.mark.parametrize(
+    ("key", "path"), [("place->'geo'", "->>'zone'"), ("place::json", "->>'n'")]
+)
+def test_member_of_a_grouping_key(gateway: PlanningGateway, key: str, path: str) -> None:
+    sql = f"SELECT {key}{path} AS k, count(*) FROM events GROUP BY {key} ORDER BY 1, 2"
+    expected = gateway.world.plain.sql(sql.replace("place", "to_json(place)"))
+    assert gateway.world.relation(gateway.plan(sql, "postgres")).fetchall() == expected.fetchall()
+
+
 @pytest.mark.parametrize(("index", "counts"), [(1, [1050, 1050, 2100]), (0, [4200]), (-1, [4200])])
 def test_constant_subscript(gateway: PlanningGateway, index: int, counts: list[int]) -> None:
     sql = f"SELECT count(*) FROM events GROUP BY tags[{index}] ORDER BY 1"

@@ -207,8 +207,8 @@ class _Queries:
         if needed and not marked:
             return self._select(node, order, scope, keeps_unknown=keeps_unknown, marked=needed)
         dependent = writer.dependent_columns()
-        if writer.groups_by_estimated_value or dependent:
-            writer = new_writer(is_opaque=writer.groups_by_estimated_value, dependent=dependent)
+        if writer.needs_opaque_values or dependent:
+            writer = new_writer(is_opaque=writer.needs_opaque_values, dependent=dependent)
             return writer.relation(order, keeps_unknown=keeps_unknown)
         return rows
 

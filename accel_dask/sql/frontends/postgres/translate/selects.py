@@ -70,12 +70,11 @@ class SelectWriter:
         self._outputs: list[Output] = []
         self._keys: list[str] = []
         self._positions: dict[Expression, int] = {}
-        self.groups_by_estimated_value = False
-        """Whether a GROUP BY key has a fast approximation (`Value.estimate`).
+        self.needs_opaque_values = False
+        """Whether a GROUP BY key has a `Value.estimate` or a `Value.nested`.
 
-        If so, the caller must translate the SELECT again without approximations (see
-        `Value.opaque`). An approximation uses columns that are not in GROUP BY, so DuckDB would
-        reject the query.
+        If so, the caller must translate the SELECT again without these hints (see `Value.opaque`).
+        They use columns that are not in GROUP BY, so DuckDB would reject the query.
         """
         for target in node.targets:
             self._add(target)
@@ -224,7 +223,7 @@ class SelectWriter:
             case _:
                 at = self._position(node)
                 value = self._outputs[at - 1].value if at else self._expressions.value(node)
-                self.groups_by_estimated_value |= bool(sortable(value).estimate)
+                self.needs_opaque_values |= bool(sortable(value).estimate or value.nested)
                 return self._key(node) if value.is_constant else value.group_key or value.sql
 
     def _sorted(self, node: Expression) -> str:

@@ -118,9 +118,11 @@ class Value(Struct, frozen=True):
         Without the hints, an enclosing expression cannot substitute cheaper SQL, so it always
         contains `sql` unchanged.
         """
-        if not (self.group_key or self.estimate or self.magnitude < math.inf):
+        if not (self.group_key or self.estimate or self.nested or self.magnitude < math.inf):
             return self
-        return replace(self, group_key="", unscaled="", magnitude=math.inf, estimate="", day=None)
+        return replace(
+            self, group_key="", unscaled="", magnitude=math.inf, estimate="", day=None, nested=None
+        )
 
     @property
     def uses_columns(self) -> bool:
