@@ -82,7 +82,7 @@ _GRAMMAR: Final = {
         d   SELECT * FROM (PIVOT {table} ON region IN ('EU', 'Atlantis') USING count(*) GROUP BY ward)
         dpm! EXPLAIN SELECT {measure} AS a FROM {table} t WHERE {filter}
         dpm! EXPLAIN ANALYZE SELECT {key} AS k, {measure} AS a FROM {table} t WHERE {filter} GROUP BY 1
-        dpm! SUMMARIZE SELECT * FROM {table} t WHERE id < {count} AND id > 0 AND id % 16 = 1
+        dpm! SUMMARIZE SELECT * FROM {table} t WHERE (id < {count} OR id IS NULL OR id > 1e15) AND id > 0 AND id % 16 = 1
     """,
     "measure": """
         dpm {stored}
