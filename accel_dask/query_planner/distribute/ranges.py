@@ -214,19 +214,26 @@ def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
 def _durations(text: SplicedText, names: Names) -> list[_Replacement]:
     """Subtract two TIMESTAMPTZ columns of one table as TIMESTAMPs; see `_utc_calls`."""
     found: list[_Replacement] = []
-    for call in text.parsed.find_all(exp.Sub):
-        operands = map(unparenthesized, call.iter_expressions())
-        columns = [one for one in operands if isinstance(one, exp.Column)]
-        if [*map(names.type_of, columns)] != [TIMESTAMPTZ, TIMESTAMPTZ]:
+    calls = [(call, [*_operand_columns(call)]) for call in text.parsed.find_all(exp.Sub)]
+    # A copy in ORDER BY can have names of unknown types, so copies are found by their names.
+    instants = {folded(x.name) for _, own in calls for x in own if names.type_of(x) == TIMESTAMPTZ}
+    for call, columns in calls:
+        if sum(folded(one.name) in instants for one in columns) < 2:
             continue
         end, start = (_table_column(one, names) if len(one.parts) <= 2 else None for one in columns)
         span = editable_span(call, text)
-        if not (end and start and span and end[0] is start[0]):
+        is_typed = all(names.type_of(one) == TIMESTAMPTZ for one in columns)
+        if not (end and start and span and is_typed and end[0] is start[0]):
             return []
         fast = " - ".join(f"make_timestamp(epoch_us({_sql(one)}))" for one in columns)
         write = partial(_if_since_1970, fast, text.cut(*span), (end[1], start[1]))
         found.append((span, end[0], write))
     return found
+
+
+def _operand_columns(call: exp.Expr) -> Iterator[exp.Column]:
+    operands = map(unparenthesized, call.iter_expressions())
+    return (one for one in operands if isinstance(one, exp.Column))
 
 
 def _if_since_1970(fast: str, written: str, columns: Sequence[Column], scan: Scan) -> str:

@@ -213,6 +213,18 @@ def test_durations_are_computed_without_icu_since_1970(limit: str) -> None:
 @pytest.mark.parametrize(
     "sql",
     [
+        "SELECT done - ts AS ts FROM events GROUP BY done - ts ORDER BY done - ts",
+        "SELECT done - ts AS d FROM events UNION SELECT ts - done x FROM events ORDER BY ts - done",
+    ],
+)
+def test_a_duration_still_matches_its_copy_in_order_by(sql: str) -> None:
+    with cut_site(f"SELECT k, ts, ts + to_hours(k % 9) AS done FROM ({EVENTS})", rows=ROWS) as site:
+        assert not site.differs(sql)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
         "SELECT count(DISTINCT customer) AS n FROM events",
         "SELECT count(DISTINCT e.customer) / count(*) AS n, max(k) FROM events e WHERE g = 1",
         "SELECT count(DISTINCT customer) AS n FROM events WHERE g + k = -1",
