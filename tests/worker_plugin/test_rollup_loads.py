@@ -251,7 +251,7 @@ def test_unusable_rollup_column_is_named(text: str, why: str) -> None:
         (["r: s, count(*)"], "name: date_trunc"),
         (["a b: s; count(*)"], "'a b'"),
         (["r: s;"], "one measure"),
-        (["r: md5(s); count(*)"], "is not a dimension"),
+        (["r: sha256(s); count(*)"], "is not a dimension"),
         (["r: date_trunc('decade', at); count(*)"], "is not a grain"),
         (["r: at, date_trunc('day', AT); count(*)"], "'at'.*two dimensions"),
         (["r: s; median(n)"], "is not a measure"),
