@@ -205,7 +205,9 @@ def _utc_calls(text: SplicedText, names: Names) -> list[_Replacement]:
             continue
         span, fast = editable_span(call, text), _in_utc(call, text)
         if span and fast and not SqlTemplate.parse(fast).slots:
-            found.append((span, source[0], partial(_if_finite, fast, text.cut(*span), source[1])))
+            earliest = 0 if unix else -_LAST_DAY * DAY_MICROSECONDS
+            write = partial(_if_since, earliest, fast, text.cut(*span), (source[1],))
+            found.append((span, source[0], write))
         elif _clause(call, source[0]) != "where":
             return []
     return found
@@ -226,7 +228,8 @@ def _durations(text: SplicedText, names: Names) -> list[_Replacement]:
         if not (end and start and span and is_typed and end[0] is start[0]):
             return []
         fast = " - ".join(f"make_timestamp(epoch_us({_sql(one)}))" for one in columns)
-        write = partial(_if_since_1970, fast, text.cut(*span), (end[1], start[1]))
+        # Before 1970, the two types can divide a difference into days and hours differently.
+        write = partial(_if_since, 0, fast, text.cut(*span), (end[1], start[1]))
         found.append((span, end[0], write))
     return found
 
@@ -234,13 +237,6 @@ def _durations(text: SplicedText, names: Names) -> list[_Replacement]:
 def _operand_columns(call: exp.Expr) -> Iterator[exp.Column]:
     operands = map(unparenthesized, call.iter_expressions())
     return (one for one in operands if isinstance(one, exp.Column))
-
-
-def _if_since_1970(fast: str, written: str, columns: Sequence[Column], scan: Scan) -> str:
-    # For earlier times, the two types can divide a difference into days and hours differently.
-    ranges = (_measured_range(scan, column) for column in columns)
-    is_large = _known_rows(scan) >= _MIN_ROWS
-    return fast if is_large and all(times and times[0] >= 0 for times in ranges) else written
 
 
 def _unix_column(node: exp.Expr) -> exp.Column | None:
@@ -304,11 +300,12 @@ def _is_exact(call: exp.Expr, name: str) -> bool:
     return name not in _TRUNCATIONS or unit_of(call) in _UNITS
 
 
-def _if_finite(fast: str, written: str, column: Column, scan: Scan) -> str:
+def _if_since(earliest: int, fast: str, written: str, columns: Sequence[Column], scan: Scan) -> str:
+    """Return `fast` for a large scan whose `columns` are finite and not before `earliest`."""
     # `epoch_us` returns NULL for an infinite value, and the types number the years BC differently.
-    times = _measured_range(scan, column) if _known_rows(scan) >= _MIN_ROWS else None
-    earliest = 0 if column.type in UNIX_TYPES else -_LAST_DAY * DAY_MICROSECONDS
-    return fast if times and times[0] >= earliest else written
+    ranges = (_measured_range(scan, column) for column in columns)
+    is_large = _known_rows(scan) >= _MIN_ROWS
+    return fast if is_large and all(times and times[0] >= earliest for times in ranges) else written
 
 
 def _table_column(column: exp.Column, names: Names) -> tuple[Scan, Column] | None:
