@@ -8,7 +8,7 @@ from typing import Any, Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.tree import IS_PLUS
+from accel_dask.sql.tree import IS_PLUS, called
 
 
 def has_only(node: exp.Expr, *names: str) -> bool:
@@ -107,6 +107,17 @@ def is_read_as_set(select: exp.Expr) -> bool:
         return bool(reader.args.get("distinct"))
     is_in = isinstance(reader, exp.In) and node.arg_key == "query"
     return is_in or isinstance(reader, exp.Exists | exp.Any | exp.All)
+
+
+def is_array_query(query: exp.Expr) -> bool:
+    """Return whether `query` is the SELECT in `ARRAY(SELECT ...)`.
+
+    DuckDB copies the sort keys of such a SELECT into its select list. There, a column takes
+    precedence over an alias, and ALL stands for the columns of the FROM clause.
+    """
+    inner = query.unnest() if isinstance(query, exp.Subquery) else query
+    around = query.find_ancestor(exp.Array, exp.Select, exp.SetOperation)
+    return called(around) == "array" and isinstance(inner, exp.Select)
 
 
 def own_nodes(node: exp.Expr) -> list[exp.Expr]:

@@ -62,6 +62,7 @@ from accel_dask.sql.nodes import (
     column_at,
     conjuncts_of,
     has_only,
+    is_array_query,
     is_by_chance,
     names_in,
 )
@@ -349,6 +350,7 @@ class _Binder:
     def _record_order_items(self, query: exp.Expr, names: Iterable[str]) -> None:
         order = query.args.get("order")
         elements = [ordered.this for ordered in order.expressions] if order is not None else []
+        names = () if elements and is_array_query(query) else names
         self.item_names.update(id(by) for by in elements if ordered_by(by, names))
 
     def _record_output(self, query: exp.Expr, output: Output) -> Output:

@@ -17,6 +17,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql.frontends.duckdb.clauses import (
     check_collation,
     check_joins,
+    check_order,
     check_pivot,
     check_sample,
 )
@@ -262,6 +263,7 @@ _CHECKS: Final[dict[type[exp.Expr], Callable[[Any], None]]] = {
     exp.Join: check_joins,
     exp.JSONExtract: check_arrow,
     exp.Lambda: check_lambda,
+    exp.Order: check_order,
     exp.Pivot: check_pivot,
     exp.TableSample: check_sample,
 }

@@ -1,4 +1,4 @@
-"""Checks that joins and PIVOT, sample and COLLATE clauses have a supported form."""
+"""Checks that joins and ORDER BY, PIVOT, sample and COLLATE clauses have a supported form."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.model.names import folded, quoted
-from accel_dask.sql.nodes import clauses_of
+from accel_dask.sql.nodes import clauses_of, is_array_query
 
 MAX_PIVOT_COLUMNS: Final = 1000
 
@@ -20,14 +20,19 @@ IMPLICIT_ALIAS: Final = re.compile(r"_*unnamed_.*|valueslist|range|generate_seri
 
 
 def check_joins(join: exp.Join) -> None:
-    """Check the names of the sources in the chain of joins that starts with `join`.
+    """Check the keys of `join`, and the names of the sources in the chain that starts with it.
 
     After a semi or anti join, DuckDB hides every source with the name of the right side, also on
     the left. A reference to that source, such as one in a row policy, would mean something else.
 
     Raises:
         InvalidQuery: If both sides of such a join might have the same name.
+        UnsupportedQuery: If USING has a string, which DuckDB would take for the name of a column.
     """
+    if not all(type(key) is exp.Identifier for key in clauses_of(join, "using")):
+        raise UnsupportedQuery(
+            "USING requires a list of column names. Write them without quotes or in double quotes."
+        )
     owner = join.parent
     if owner is not None and not join.index and any(map(_is_filter, clauses_of(owner, "joins"))):
         _visible_names(owner)
@@ -60,6 +65,25 @@ def _visible_names(node: exp.Expr) -> set[str]:
                         "join. Give each side a different alias."
                     )
     return names
+
+
+def check_order(order: exp.Order) -> None:
+    """Check an ORDER BY clause.
+
+    In a function call, DuckDB reads ALL as `COLUMNS(*)`, and repeats the call for each column of
+    the FROM clause. The tree would not show that the statement reads those columns. The same is
+    true in `ARRAY(SELECT ...)`.
+
+    Raises:
+        UnsupportedQuery: If such a construct has ORDER BY ALL.
+    """
+    owner = order.parent if order.arg_key == "order" else None
+    is_in_query = isinstance(owner, exp.Query | exp.Pivot) and not is_array_query(owner)
+    if not is_in_query and any(isinstance(one.this, exp.Var) for one in order.expressions):
+        raise UnsupportedQuery(
+            "ORDER BY ALL is not supported inside a function call or ARRAY(...). List the sort "
+            "keys, as in list(x ORDER BY x) or ARRAY(SELECT x FROM t ORDER BY 1)."
+        )
 
 
 def check_pivot(pivot: exp.Pivot) -> None:

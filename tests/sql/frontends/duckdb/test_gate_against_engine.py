@@ -6,10 +6,12 @@ the physical SQL must refer only to attached shards, CTEs and allowed functions.
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import random
 import re
+from collections.abc import Iterator
 from typing import Any
 
 import duckdb
@@ -34,6 +36,7 @@ from accel_dask.sql.lexer.keywords import (
     KEYWORDS_BEFORE_PARENTHESIS,
     TYPES_WITH_ARGUMENTS,
 )
+from accel_dask.sql.tree import names_function
 
 ACME, EPOCH = TenantId("acme"), EpochNumber(1)
 SHARDS = {"flights": ["a" * 32, "b" * 32], "airlines": ["c" * 32]}
@@ -271,6 +274,77 @@ def test_seed_statements_pass(sql: str) -> None:
 )
 def test_oracle_detects_violations(sql: str) -> None:
     assert engine_reads(sql)
+
+
+def unseen_reads(sql: str) -> list[str]:
+    """Return the ways in which DuckDB reads columns that the accepted tree of `sql` does not show.
+
+    A policy is merged into a statement only if the tree names no hidden column and has no star.
+    """
+    try:
+        parsed = parse(sql, CONTEXT.tenant, CONTEXT.quota)
+    except AccelError:
+        return []
+    (text,) = ENGINE.execute("SELECT json_serialize_sql(?)", [sql]).fetchone()  # type: ignore[misc]
+    if parsed is None or (engine := json.loads(text))["error"]:
+        return []
+    harmless = (exp.Alias, exp.Table, exp.TableAlias)
+    names = [x for x in parsed.find_all(exp.Identifier) if not isinstance(x.parent, harmless)]
+    seen = {*(one.name.lower() for one in names if not names_function(one)), *parsed.omitted.words}
+    stars = [
+        x for x in parsed.find_all(exp.Star, exp.Columns) if not isinstance(x.parent, exp.Count)
+    ]
+    seen.update(["*"] if stars or parsed.find_all(exp.Pivot, exp.Summarize) else [])
+    return sorted({"hidden", "*"}.intersection(_reads(engine)) - seen)
+
+
+def _reads(node: Any) -> Iterator[str]:
+    """Yield the column names in DuckDB's tree, and `*` for each star that reads a table."""
+    if isinstance(node, dict):
+        if node.get("from_table", {}).get("type") == "EXPRESSION_LIST":
+            node["select_list"] = []  # DuckDB reads VALUES as a SELECT with a star.
+        yield from (
+            x.lower() for key in ("column_names", "using_columns") for x in node.get(key, ())
+        )
+        yield from ["*"] if node.get("class") == "STAR" else ()
+        if node.get("function_name") == "count" or "modifiers" in node:
+            # `count(t.*)` reads no column, and a query's ORDER BY ALL reads its result columns.
+            skipped = [one["expression"] for one in node.get("arguments", ())]
+            skipped += [
+                x["expression"] for m in node.get("modifiers", ()) for x in m.get("orders", ())
+            ]
+            for one in skipped:
+                one["class"] = one["class"].replace("STAR", "")
+    if isinstance(node, dict | list):
+        for child in node.values() if isinstance(node, dict) else node:
+            yield from _reads(child)
+
+
+VARIED = [
+    *SEEDS,
+    "SELECT mode() WITHIN GROUP (ORDER BY x), string_agg(y, ',' ORDER BY x DESC), x.list(), "
+    "first_value(x ORDER BY y) OVER w FROM flights WINDOW w AS (PARTITION BY x ORDER BY y)",
+    "SELECT DISTINCT ON (x) ARRAY(SELECT x FROM airlines ORDER BY x), list((SELECT 1) ORDER BY y) "
+    "FROM flights GROUP BY GROUPING SETS ((x), (y)) HAVING grouping(x) = 0 ORDER BY x LIMIT 1",
+    "SELECT extract(year FROM x), trim(BOTH y FROM y), substring(y FROM x FOR x), position(y IN y), "
+    "x AT TIME ZONE y, INTERVAL (x) DAY, y LIKE y ESCAPE '!', struct_pack(k := x) FROM flights",
+    "(SELECT x FROM flights JOIN airlines USING (x, y)) ORDER BY x",
+]
+INSERTED = ["hidden", "'hidden'", "ALL", "ORDER BY ALL", "ORDER BY hidden", ", 'hidden'", ".hidden"]
+
+
+def variations(sql: str) -> Iterator[str]:
+    """Yield `sql` with each of `INSERTED` in place of each token, and after each token."""
+    parts = [part for part in TOKENS.findall(sql) if part.strip()]
+    for at, words, replaced in itertools.product(range(len(parts)), INSERTED, (0, 1)):
+        yield " ".join([*parts[: at + 1 - replaced], words, *parts[at + 1 :]])
+
+
+@pytest.mark.property
+@pytest.mark.parametrize("sql", VARIED)
+def test_syntax_tree_shows_every_column_that_duckdb_reads(sql: str) -> None:
+    assert parse(sql, CONTEXT.tenant, CONTEXT.quota)
+    assert [one for one in variations(sql) if unseen_reads(one)] == []
 
 
 def test_no_keyword_names_a_forbidden_function() -> None:
