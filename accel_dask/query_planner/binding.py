@@ -14,6 +14,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import extremum_of
 from accel_dask.query_planner.regrouping import aggregated_branches, merged_aggregates
+from accel_dask.query_planner.select_lists import select_list_edits
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
@@ -66,9 +67,12 @@ def bound_statement(
 def flattened(names: Names, context: PlanContext) -> Names:
     """Return the form of a bound statement in which the most aggregates read tables directly.
 
-    It has a copy of a CTE for each SELECT that aggregates the CTE, and the changes of `regrouping`.
-    This form can read more rollups. Without rollups, it can be much slower than the original.
+    It has a copy of a CTE for each SELECT that aggregates the CTE, and the changes of `regrouping`
+    and `select_lists`. This form can read more rollups. Without rollups, it can be much slower.
     """
+    if edits := [*select_list_edits(names)]:
+        with suppress(QueryError):
+            names = _edited(names, edits, context)
     rules = merged_aggregates, aggregated_branches
     return pulled_up(names, context.tenant, context.quota, context.routing, rules, repeats=True)
 

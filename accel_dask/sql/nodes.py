@@ -70,6 +70,12 @@ def clauses_of(query: exp.Expr, *names: str) -> list[exp.Expr]:
     return [part for value in values for part in (value if isinstance(value, list) else [value])]
 
 
+def distinct_keys(select: exp.Select) -> list[exp.Expr]:
+    """Return the expressions of DISTINCT ON, or an empty list."""
+    on = distinct.args.get("on") if (distinct := select.args.get("distinct")) else None
+    return on.expressions if isinstance(on, exp.Tuple) else []
+
+
 def bare(item: exp.Expr) -> exp.Expr:
     """Return a select-list item without its alias."""
     return item.this if isinstance(item, exp.Alias) else item

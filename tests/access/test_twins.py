@@ -61,6 +61,8 @@ REWRITES = {
     "rollup/stars: the attributes of a joined table": r'"wards\[ward = ward\]"',
     "filters: a filter on an attribute": r'"wards\[ward = ward\]\.name" <> ',
     "rollup/computed: an expression as a dimension": r'\."rollup:#',
+    "rollup/first_values: the first row of each group": r'\."rollup:first\(',
+    "select_lists: an unread column": r'0 AS "region"',
     "rollup/eager: rows that are grouped before a left join": r'AS "accel_m0"',
     "rollup/periods: partial time buckets": r"partial time bucket",
     "rewrites/duckdb_workarounds: date_trunc": r"date_trunc is hidden",
@@ -341,6 +343,20 @@ def test_twins_agree_on_joins_that_a_rollup_replaces(twins: Twins) -> None:
     findings = compare(twins, requests_for(sql.format(k, c) for k in keys for c in conditions))
     assert not findings.differences, "\n".join(findings.differences)
     assert {name.partition(":")[0] for name, _ in findings.rewrites} >= {"rollup/stars", "filters"}
+
+
+def test_twins_agree_on_first_rows_that_a_rollup_stores(twins: Twins) -> None:
+    number = "row_number() OVER (PARTITION BY code ORDER BY id DESC NULLS LAST)"
+    numbered = f"(SELECT *, {number} AS n FROM visits) AS s"
+    columns = ("fee", "email", "diagnosis", "remark", "s")
+    statements = [
+        *(f"SELECT {name} AS x FROM {numbered} WHERE n = 1" for name in columns),
+        *(f"SELECT arg_max_null({name}, id) AS x FROM visits GROUP BY code" for name in columns),
+    ]
+    findings = compare(twins, requests_for(statements))
+    assert not findings.differences, "\n".join(findings.differences)
+    applied = {name.partition(":")[0] for name, _ in findings.rewrites}
+    assert applied >= {"rollup/first_values", "select_lists"}
 
 
 def test_twins_agree_on_expressions_that_a_rollup_stores(twins: Twins) -> None:

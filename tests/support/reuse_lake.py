@@ -234,6 +234,10 @@ KINDS: Final = {
         "FROM sales WHERE {when} GROUP BY 1)"
     ),
     "regrouped": "SELECT count(*) AS n FROM (SELECT DISTINCT customer FROM sales WHERE {when}) s",
+    "latest row": (
+        "SELECT channel, ts, price FROM (SELECT *, row_number() OVER (PARTITION BY channel "
+        "ORDER BY ts DESC) AS n FROM sales WHERE {when}) s WHERE n = 1 ORDER BY 1"
+    ),
     "union": (
         "SELECT count(*) AS n, sum(price) AS total FROM (SELECT price FROM sales WHERE {when} "
         "UNION ALL SELECT price FROM sales WHERE {when} AND channel = 'web') s"
@@ -251,7 +255,7 @@ PAGE_ROLLUPS: Final = tuple(
         "kinds": "payload->>'kind'; count(*), avg(date_diff('minute', ts, shipped))",
         "customers": "; bitstring_agg(customer, 0, 499), count(customer)",
         "logins": "; bitstring_agg(login)",
-        "quantities": "quantity, price > 12.5; count(*)",
+        "quantities": "quantity, price > 12.5; first(price ORDER BY ts DESC)",
         "regions": "stores[store = store].region; sum(price)",
     }.items()
 )
@@ -262,6 +266,7 @@ ROLLUP_OF: Final = {
     "stored condition": "quantities",
     "distinct": "customers",
     "regrouped": "customers",
+    "latest row": "quantities",
     "dictionary": "logins",
     "percentile": "quantities",
     "attribute": "regions",

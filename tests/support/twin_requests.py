@@ -44,6 +44,8 @@ _GRAMMAR: Final = {
         dpm WITH g AS (SELECT {key} AS k, {measure} AS a FROM {table} t GROUP BY 1) SELECT count(*) AS n, max(a) AS m FROM g
         dpm SELECT max(r) AS m FROM (SELECT rank() OVER (PARTITION BY {key} ORDER BY id) AS r FROM {table} t WHERE {filter}) s
         d!  SELECT max(id) AS m FROM (SELECT id, row_number() OVER (PARTITION BY ward ORDER BY id DESC NULLS FIRST) AS newest FROM {table} t WHERE fee > {count}) s WHERE newest = 1
+        dp  SELECT DISTINCT ON (code) code, fee, email FROM {table} t ORDER BY code, id DESC NULLS LAST
+        dpm SELECT sum(fee) AS a FROM (SELECT *, row_number() OVER (PARTITION BY code ORDER BY id DESC) AS n FROM {table} t) s WHERE n = 1
         d!  SELECT list(fee ORDER BY fee)[CAST(0.9 * count(fee) AS BIGINT)] AS p FROM {table} t WHERE {filter}
         dpm SELECT count(*) AS n FROM {table} t JOIN {table} u USING (id) WHERE t.fee > {count} AND u.day < {date}
         dpm SELECT count(*) AS n FROM (SELECT {value} AS v FROM {table} t WHERE {filter} LIMIT {count}) s

@@ -45,6 +45,7 @@ _BILLING: Final = (
 _ROLLUPS: Final = (
     "daily: clinic, region, date_trunc('day', seen); count(*), sum(fee), max(fee)",
     "wards: clinic, wards[ward = ward].name, date_trunc('day', seen); sum(fee), max(fee)",
+    "latest: clinic, code; first(fee + length(email) ORDER BY id DESC)",
     "computed: clinic, fee > 50, length(email), length(diagnosis::TEXT); sum(fee), max(fee)",
 )
 

@@ -39,10 +39,11 @@ from accel_dask.model.datasets.measures.measure import (
     SKETCH,
     Measure,
     bitmap_measures,
+    declared_measures,
     parse_aggregate,
-    stored_measures,
 )
 from accel_dask.model.datasets.measures.syntax import (
+    AggregateCall,
     Expression,
     UnsupportedExpression,
     field_of,
@@ -54,8 +55,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.sql.functions.records import Function
-from accel_dask.sql.types import FLOATS, JSON, Type
+from accel_dask.sql.types import FLOATS, Type
 
 MAX_ROLLUPS: Final = 8
 """The maximum number of rollups per dataset.
@@ -459,7 +459,7 @@ def _computed(
         node = expressions.typed(parse_expression(text), partial(_reference, where, by_name))
         if node.operator == "COLUMN" or not node.columns:
             raise UnsupportedExpression("it is a constant, or always equals one of the columns")
-        if not can_group(node.type):
+        if not expressions.can_group(node.type):
             raise UnsupportedExpression(f"the type {node.type.abbreviated} cannot be a dimension")
         dimension = Dimension.of(node)
         parse_expression(dimension.expression)  # The canonical spelling can be longer.
@@ -478,11 +478,6 @@ def is_expression(dimension: str) -> bool:
     return _DIMENSION.fullmatch(dimension) is None and attribute_of(dimension) is None
 
 
-def can_group(kind: Type) -> bool:
-    """Return whether an expression of the type `kind` can be a dimension."""
-    return expressions.is_scalar(kind) or kind == JSON
-
-
 def _reference(where: str, by_name: dict[str, Column], node: Expression) -> Expression:
     """Return the typed expression for a name, which can be a path to a field of a struct."""
     name, *path = (*node.table.split("."), node.value) if node.table else (node.value,)
@@ -491,28 +486,28 @@ def _reference(where: str, by_name: dict[str, Column], node: Expression) -> Expr
     return expressions.typed(field_of(struct, [*map(folded, path)]), lambda _: struct)
 
 
-def _measure(where: str, text: str) -> tuple[Function, Expression | None]:
+def _measure(where: str, text: str) -> AggregateCall:
     try:
         bitmap = parse_bitmap(text)
         return parse_aggregate(f"min({bitmap.argument})" if bitmap else text)
     except UnsupportedExpression as why:
         raise ConfigError(
             f"{where}: {text!r} is not a measure: {why}. Use count(*), or an aggregate such as "
-            "sum, avg, min, max or stddev of an expression over the dataset's columns. For a "
-            "percentile or a distinct count, make the column a dimension. For a distinct count, "
-            "you can also use bitstring_agg(column) or bitstring_agg(column, lowest, highest)."
+            "sum, avg, min, max, arg_max or stddev of an expression over the dataset's columns. "
+            "For a percentile or a distinct count, make the column a dimension. For a distinct "
+            "count, you can also use bitstring_agg(column) or bitstring_agg(column, lowest, "
+            "highest)."
         ) from why
 
 
 def _stored_measures(where: str, text: str, by_name: dict[str, Column]) -> tuple[Measure, ...]:
     """Return the measures that a rollup must store for the declared measure `text`."""
     resolve = partial(_reference, where, by_name)
-    function, argument = _measure(where, text)
+    call = _measure(where, text)
     try:
-        argument = argument and expressions.typed(argument, resolve)
-        bitmap = parse_bitmap(text)
+        measures, bitmap = declared_measures(call, resolve), parse_bitmap(text)
+        argument = measures[0].argument
         counted = bitmap_measures(argument, bitmap.values) if argument and bitmap else ()
-        measures = stored_measures(function, argument)
         # Check that the canonical spelling is also within the parser's limits.
         for measure in measures:
             parse_aggregate(str(measure))

@@ -24,7 +24,7 @@ from accel_dask.model.datasets.measures.syntax import (
     UnsupportedExpression,
     is_strict,
 )
-from accel_dask.model.datasets.rollup import RollupTable, can_group
+from accel_dask.model.datasets.rollup import RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.rollup.aggregates import qualified
@@ -131,7 +131,9 @@ class ComputedDimensions:
         found = [
             one
             for _, _, one in self._around(column)
-            if can_group(one.type) and self._is_storable(one) and not has_period(one, self._route)
+            if expressions.can_group(one.type)
+            and self._is_storable(one)
+            and not has_period(one, self._route)
         ]
         return next(filter(_reduces, reversed(found)), None)
 

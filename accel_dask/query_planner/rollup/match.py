@@ -7,6 +7,7 @@ dimension, or be inside an expression that is one. Columns keep their names in t
 the aggregates and those expressions are rewritten. The rest of the SQL text is preserved.
 
 A subquery whose duplicates do not matter, as after IN or EXISTS, is treated like SELECT DISTINCT.
+A column that is read only from the first row in some order can be a measure; see `first_values`.
 
 If the SELECT joins other tables, their columns are treated as additional columns of the rollup's
 rows. The join keys must be dimensions. A row of NULLs that an outer join adds stands for one row.
@@ -15,6 +16,7 @@ rows. The join keys must be dimensions. A row of NULLs that an outer join adds s
 from __future__ import annotations
 
 import weakref
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -43,15 +45,16 @@ from accel_dask.query_planner.percentiles import (
     position_fraction,
     row_cost,
 )
-from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
+from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, qualified
 from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
 from accel_dask.query_planner.rollup.computed import ComputedDimensions
 from accel_dask.query_planner.rollup.conditions import Constants
+from accel_dask.query_planner.rollup.first_values import FirstValues
 from accel_dask.query_planner.rollup.periods import TimeUses
 from accel_dask.sql.bind.binder import reads_no_columns
 from accel_dask.sql.bind.identity import may_add_keys
 from accel_dask.sql.bind.scans import Scan
-from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.bind.scopes import Key, Names, SelectScope
 from accel_dask.sql.calls import (
     calls_and_columns,
     calls_in,
@@ -71,7 +74,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
 )
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.records import Function
-from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
+from accel_dask.sql.functions.table import CLOCK_WORDS, RANDOM_FUNCTIONS, SESSION_WORDS
 from accel_dask.sql.nodes import (
     bare,
     clauses_of,
@@ -80,6 +83,7 @@ from accel_dask.sql.nodes import (
     may_be_opaque,
     opaque_part,
     own_nodes,
+    unparenthesized,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
@@ -232,11 +236,13 @@ class RollupMatch:
         """The measures that the edits so far read."""
         self._has_subqueries = len(text.parsed.find_all(exp.Query)) > 1
         self._is_optional = not names.bindings.keeps_rows(scan.reference.node, select)
-        self._check_shape()
         self._calls = [call for part in self._values() for call in calls_in(part)]
+        self._first = FirstValues(self._scope, self._calls, resolve)
+        self._check_shape()
         self.row_cost: Final = row_cost(self._calls, names.type_of)
         """The cost of one rollup row without its bitmaps, relative to one row of the table."""
         is_grouped = bool(self._calls) or self._has_grouping()
+        is_grouped |= self._first.keeps_first_rows
         if not is_grouped and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (is_grouped or clauses_of(select, "having", "distinct") or is_read_as_set(select)):
@@ -260,6 +266,7 @@ class RollupMatch:
         self._check_columns(Fact(name, columns, dimensions))
         fact = Fact(name, columns, dimensions, dict(rollup.measures), self._is_optional)
         edits = [edit for call in self._calls if (edit := self._rewritten(call, fact)) is not None]
+        edits += self._first_value_edits(fact)
         edits += self.computed.edits(outside=edits)
         if self.row_cost > 1:
             once = [self._searching_once(item, edits) for item in self._select.expressions]
@@ -306,6 +313,9 @@ class RollupMatch:
         is_random = not RANDOM_FUNCTIONS.isdisjoint(parsed.calls)
         if not self._scope.is_plain or is_random:
             raise NoMatch("the query has an unsupported FROM clause or a random function")
+        words = filter(parsed.mentions, CLOCK_WORDS | SESSION_WORDS)
+        if word := next((one for one in words if one in self._whole_fact.columns), ""):
+            raise NoMatch(f"the column {word} has the name of a function", "rename the column")
         self._check_joins()
         suspects = parsed.find_all(*_REFUSED, exp.Star, exp.Dot, exp.Struct)
         are_harmless = all(type(x) is exp.Star and type(x.parent) is exp.Count for x in suspects)
@@ -415,6 +425,7 @@ class RollupMatch:
     def _grouped_columns(self) -> list[exp.Column]:
         """The column references outside aggregates. The list is the same for every rollup."""
         items = {*self._bound.bindings.item_names, *map(id, self._unread_items)}
+        items.update(self._first.measures)
         nodes = [node for part in self._parts() for node in calls_and_columns(part, items)]
         return [node for node in nodes if isinstance(node, exp.Column)]
 
@@ -470,7 +481,7 @@ class RollupMatch:
             raise NoMatch("an aggregate contains a subquery")
         if percentile := percentile_of(call, self._bound.type_of):
             return self._from_counts(call, percentile, fact)
-        if is_sorted_set(function):
+        if is_sorted_set(function) or id(call) in self._first.calls:
             self._check_inside(call, fact)
             return None
         arguments, distinct = plain_arguments(call), distinct_argument(function)
@@ -642,8 +653,20 @@ class RollupMatch:
 
     def _check_inside(self, node: exp.Expr, fact: Fact) -> None:
         for inner in own_nodes(node):
-            if isinstance(inner, exp.Column):
+            if isinstance(inner, exp.Column) and id(inner) not in self._first.measures:
                 self._check_use(inner, fact)
+
+    def _first_value_edits(self, fact: Fact) -> list[Edit]:
+        """Return the edits that replace columns with measures. Others must be dimensions."""
+        edits = []
+        for column, measure in self._first.measures.values():
+            if (stored := fact.stored(measure)) is None:
+                self._check_use(column, fact)
+                continue
+            self.measures.add(measure)
+            start, end = self._span(column)
+            edits.append(Edit(start=start, end=end, replacement=qualified(fact.name, stored.name)))
+        return edits
 
     # Names
 
@@ -660,9 +683,13 @@ class RollupMatch:
                 continue
             if any(e.start == e.end == end for e in self._text.parsed.edits):
                 continue  # another edit already adds an alias
-            last = last_name(item)
+            last, column = last_name(item), unparenthesized(item)
             name = last.name if last else derived_name(item, self._text.parsed)
-            if last and any(
+            if isinstance(column, exp.Column) and id(column) in self._first.measures:
+                name = self._scope.spelling_of(column)
+                if self._meanings[folded(name)] - {self._scope.resolve(column)}:
+                    raise NoMatch(f"{name} is a column of several tables", _ALIAS)
+            elif last and any(
                 not c.table and folded(c.name) == folded(last.name) for c in self._grouped_columns
             ):
                 raise NoMatch(f"{name} is both a column and a field", _ALIAS)
@@ -672,6 +699,15 @@ class RollupMatch:
                 raise NoMatch("two result columns have the same name", _ALIAS)
             alias = identifier(name)
             yield Edit(start=end, end=end, replacement=Sql(" AS {}", alias), alias=alias)
+
+    @cached_property
+    def _meanings(self) -> Mapping[str, set[Key | None]]:
+        """What each unqualified name refers to. A new alias of that name would take precedence."""
+        found = defaultdict[str, set[Key | None]](set)
+        for node in self._own_nodes():
+            if isinstance(node, exp.Column) and not node.table:
+                found[folded(node.name)].add(self._scope.resolve(node))
+        return found
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
         span = self._text.span(node)

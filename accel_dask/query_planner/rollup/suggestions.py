@@ -270,6 +270,7 @@ class _Requirements(RollupMatch):
             self._record_use(name, {""})
         for call in self._calls:
             self._rewritten(call, fact)
+        self._first_value_edits(fact)
         for use, test in self._tests:
             if folded(use.name) in self._uses:
                 self._check_column(use, fact)

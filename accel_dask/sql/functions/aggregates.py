@@ -7,7 +7,14 @@ from functools import partial
 from typing import Final
 
 from accel_dask.sql.functions import results
-from accel_dask.sql.functions.records import Accumulation, Decomposition, Group, Volatility, rows
+from accel_dask.sql.functions.records import (
+    Accumulation,
+    Decomposition,
+    Group,
+    RowChoice,
+    Volatility,
+    rows,
+)
 from accel_dask.sql.types import (
     BIGINT,
     BOOLEAN,
@@ -116,6 +123,7 @@ _AVERAGE: Final = Decomposition(
     lambda kind: kind.is_number,
 )
 _GEOMEAN: Final = Decomposition(f"exp({_AVERAGE.formula})", ("sum(ln({x}))", "count({x})"))
+_by_argument = partial(RowChoice, is_by_argument=True)
 _moments = partial(_unordered, state=_as_double, accumulation=_INFALLIBLE)
 _variances = partial(_moments, rounding_error="1e-9 * pow(max({}), 2)")
 _deviations = partial(_moments, rounding_error="1e-6 * max({})")
@@ -140,11 +148,16 @@ AGGREGATE_ROWS: Final = (
     *_idempotent("bit_or", results.magnitude, partial=_again("bit_or")),
     *_unordered("bit_xor", results.magnitude, partial=_again("bit_xor")),
     *_infallible("product", DOUBLE, partial=_again("product"), takes_distinct=True),
-    *_infallible("any_value", results.first, partial=_again("any_value"), ignores_duplicates=True),
+    *_infallible("any_value", results.first, partial=_again("any_value"), ignores_duplicates=True,
+        row_choice=RowChoice(skips_nulls=True)),
     *_infallible("arg_max/argmax/max_by", results.one_or_list(2), arity=2,
-        partial=_at_extreme("max")),
+        partial=_at_extreme("max"), row_choice=_by_argument(is_reversed=True, skips_nulls=True)),
     *_infallible("arg_min/argmin/min_by", results.one_or_list(2), arity=2,
-        partial=_at_extreme("min")),
+        partial=_at_extreme("min"), row_choice=_by_argument(skips_nulls=True)),
+    *_infallible("arg_max_null", results.first, row_choice=_by_argument(is_reversed=True)),
+    *_infallible("arg_min_null", results.first, row_choice=_by_argument()),
+    *_infallible("first/arbitrary", results.first, row_choice=RowChoice()),
+    *_infallible("last", results.first, row_choice=RowChoice(is_reversed=True)),
     *_sketches("approx_count_distinct", BIGINT, state=_hashed_as, accumulation=_INFALLIBLE,
         rollup=_again("approx_count_distinct"), ignores_duplicates=True),
     *_variances("var_samp/variance", DOUBLE, rollup=_variance("", is_sample=True)),
@@ -161,7 +174,7 @@ AGGREGATE_ROWS: Final = (
     *_infallible("geomean/geometric_mean", DOUBLE, is_macro=True, partial=_GEOMEAN,
         rollup=_GEOMEAN),
     *_aggregates("weighted_avg/wavg", is_macro=True),
-    *_infallible("arg_max_null arg_min_null first/arbitrary last mode", results.first),
+    *_infallible("mode", results.first),
     *_sketches("approx_top_k", results.listed, arity=2, state=_counted_as, constant=BIGINT),
     *_with_options("approx_quantile", is_sketch=True, arity=2, state=_digested_as, constant=FLOAT),
     *_infallible("list/array_agg", results.listed),

@@ -72,6 +72,17 @@ class Decomposition:
     """Returns whether the two steps give the right result for the first argument's type."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RowChoice:
+    """Describes an aggregate that returns its first argument from the first row in some order."""
+
+    is_by_argument: bool = False
+    """Whether the second argument is the sort key, with NULLS LAST, instead of an ORDER BY."""
+    is_reversed: bool = False
+    skips_nulls: bool = False
+    """Whether the aggregate ignores the rows in which its first argument is NULL."""
+
+
 @dataclass(frozen=True, slots=True)
 class Portable:
     """How fallback engines compute a function of one argument."""
@@ -134,6 +145,8 @@ class Function:
 
     Each part calls `count`, `sum`, `min`, `max` or another function that `Measure` can store.
     """
+    row_choice: RowChoice | None = None
+    """The row that determines the result. A rollup stores that row's values for each group."""
     accumulation: Accumulation = Accumulation.FALLIBLE
     takes_distinct: bool = False
     """Whether `f(DISTINCT x)` may be computed from rows that have the same set of values of `x`."""

@@ -25,10 +25,11 @@ from accel_dask.sql.nodes import (
     has_only,
     opaque_part,
     own_nodes,
+    own_select,
     unparenthesized,
 )
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
-from accel_dask.sql.tree import HAS_COMMA, Edit, span_of
+from accel_dask.sql.tree import HAS_COMMA, Edit, ParsedQuery, span_of
 
 CLAUSES: Final = (
     "with_", "distinct", "expressions", "from_", "joins", "where", "group", "having", "qualify",
@@ -67,6 +68,24 @@ def query_of(node: exp.Expr) -> exp.Expr | None:
     return owner.this if is_plain else None
 
 
+def readers_of(select: exp.Select, names: Names) -> list[exp.Expr]:
+    """Return the sources that stand for a subquery or CTE, or none if they might rename columns."""
+    owner = select.parent
+    if owner is None or owner.alias_column_names or not names.bindings.is_complete:
+        return []
+    found: list[exp.Expr] = [x for x in names.parsed.find_all(exp.Table) if cte_of(x) is owner]
+    found = found or [owner]
+    are_plain = all(
+        query_of(x) is select and own_select(x) and not x.alias_column_names for x in found
+    )
+    return found if are_plain else []
+
+
+def numbers_rows(select: exp.Select, parsed: ParsedQuery) -> bool:
+    """Return whether `select` calls `row_number`."""
+    return any(call.parent_select is select for call in parsed.calls.get("row_number", ()))
+
+
 def projection_of(
     select: exp.Expr, names: Names, value_of: Callable[[Source, str], str]
 ) -> Projection | None:
@@ -86,7 +105,7 @@ def projection_of(
     text, values, constants = SplicedText(names.parsed, edits), list[str](), set[int]()
     for item in select.expressions:
         if item.is_star:
-            keys = _starred(item, select, names)
+            keys = starred(item, select, names)
             if not all(key and key[1] for key in keys):
                 return None
             values += [value_of(*key) for key in keys if key]
@@ -125,7 +144,7 @@ def _is_row_wise(select: exp.Select, names: Names) -> bool:
     )
 
 
-def _starred(item: exp.Expr, select: exp.Select, names: Names) -> list[Key | None]:
+def starred(item: exp.Expr, select: exp.Select, names: Names) -> list[Key | None]:
     """Return the source and name of each column that `*` or `t.*` expands to.
 
     If the columns cannot be determined, the list contains None.

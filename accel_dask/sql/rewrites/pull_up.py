@@ -47,6 +47,7 @@ from accel_dask.sql.rewrites.inlining import (
     body_of,
     can_replace,
     conjunct_edits,
+    numbers_rows,
     outer_sort_keys,
     projection_of,
     where_edits,
@@ -79,8 +80,8 @@ def pulled_up(
     """Return the statement with the simple subqueries of its aggregating SELECTs pulled up.
 
     DuckDB reads the tables of a CTE only once, unless the CTE is NOT MATERIALIZED. Such a CTE is
-    pulled up into several SELECTs only if `repeats` is true. Further `rules` can prepare a subquery
-    for being pulled up.
+    pulled up into several SELECTs only if `repeats` is true, and so is a subquery of a SELECT with
+    `row_number`. Further `rules` can prepare a subquery for being pulled up.
     """
     with suppress(QueryError):  # The new statement can exceed a limit of the gate.
         for _ in range(_MAX_SUBQUERIES):
@@ -104,6 +105,7 @@ def _alternatives(names: Names, rules: Sequence[Rule], repeats: bool) -> Iterato
     for select in selects if selects[1:] and names.bindings.is_complete else ():
         calls = (call for item in select.expressions for call in calls_in(item))
         is_grouped = clauses_of(select, "group", "having", "distinct") or is_read_as_set(select)
+        is_grouped = is_grouped or (repeats and numbers_rows(select, names.parsed))
         if not is_grouped and next(calls, None) is None:
             continue
         for clause in clauses_of(select, "from_", "joins"):

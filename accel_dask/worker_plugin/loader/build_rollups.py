@@ -179,8 +179,11 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
         ValidationFailed: If the totals differ or overflow.
     """
     name = quoted(table.table)
+    # Sums of doubles have rounding errors, and the first of several tied rows is arbitrary.
     exact = [
-        (m, c) for m, c in table.measures if c.type != "DOUBLE" or m.function in {"min", "max"}
+        (m, c)
+        for m, c in table.measures
+        if not m.order and (c.type != "DOUBLE" or m.function in {"min", "max"})
     ]
     from_rows = ", ".join(_value(measure) for measure, _ in exact)
     from_groups = ", ".join(_reaggregate(measure, column) for measure, column in exact)

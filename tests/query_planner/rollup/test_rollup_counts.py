@@ -111,7 +111,7 @@ sites | select case when median(ms) > all([1, 2]) then median(ms) end a, median(
 sites | select site + median(ms) * median(ms) a, median(price) * median(price) from visits group by site order by 1
 sites | select case when count(*) < 0 then list(ms order by ms)[count(*) * 999999999999999999] + list(ms order by ms)[count(*) * 999999999999999999] end a from visits
  | select list(ms order by ms)[2:3] a from visits
- | select list_extract(array_agg(ms order by ms nulls first), cast(1 as bigint)) a from visits
+sites | select list_extract(array_agg(ms order by ms nulls first), cast(1 as bigint)) a from visits
  | select list_extract(array_agg(ms order by site, ms), cast(25000 as bigint)) a from visits
  | select median(distinct clicks), median(visitor) from visits
  | select median(url), median(due) from visits

@@ -200,6 +200,11 @@ def is_scalar(kind: Type) -> bool:
     return is_other or kind.is_time or bool(kind.is_number and kind.name)
 
 
+def can_group(kind: Type) -> bool:
+    """Return whether an expression of the type `kind` can be a dimension."""
+    return is_scalar(kind) or kind == types.JSON
+
+
 def _literal(node: Expression) -> Expression:
     if node.operator != "NUMBER":
         kind = {"STRING": VARCHAR, "BOOLEAN": BOOLEAN, "NULL": NULL}[node.operator]

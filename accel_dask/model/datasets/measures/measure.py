@@ -7,19 +7,23 @@ over groups and an average cannot.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Final
 
 from accel_dask.model.datasets.measures.bitmaps import BITMAP
 from accel_dask.model.datasets.measures.expressions import (
+    can_group,
     cast,
     check_operators,
     is_scalar,
     typed,
 )
 from accel_dask.model.datasets.measures.syntax import (
+    AggregateCall,
     Expression,
+    SortKey,
     UnsupportedExpression,
     parse_call,
     plain_or_quoted,
@@ -27,7 +31,7 @@ from accel_dask.model.datasets.measures.syntax import (
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted, quoted_text
-from accel_dask.sql.functions.records import Function
+from accel_dask.sql.functions.records import Function, RowChoice
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.types import (
     BIGINT,
@@ -36,6 +40,7 @@ from accel_dask.sql.types import (
     FLOAT,
     FLOATS,
     INTEGER,
+    VARCHAR,
     Type,
     sum_type,
 )
@@ -57,6 +62,12 @@ A rollup stores that value, in one row for each group and register. The stored v
 same sketch as all values of the group. A query can therefore apply `approx_count_distinct` to the
 stored values.
 """
+FIRST: Final = "first"
+"""The name of the measure that stores a column of the first row of each group in some order.
+
+If several rows tie, DuckDB takes all measures with the same order from one of them, as it does for
+the columns of DISTINCT ON.
+"""
 _REGISTER_BITS: Final = 10
 _PREFIX: Final = "rollup:"
 """The prefix of measure column names. It keeps them distinct from source column names."""
@@ -76,10 +87,13 @@ class Measure:
     argument: Expression | None = field(default=None, compare=False)
     values: range = field(default=range(0), compare=False)
     """The integers for which a bitmap with bounds has a bit. Empty for any other measure."""
+    order: tuple[SortKey, ...] = field(default=(), compare=False)
+    """The order of the rows for `FIRST`. Empty for any other measure."""
     key: str = field(init=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "key", _key(self.function, self.argument))
+        order = "".join([f";{one.expression.key}{one.direction}" for one in self.order])
+        object.__setattr__(self, "key", _key(self.function, self.argument) + order)
 
     def __str__(self) -> str:
         """Return the measure as it is written in a canonical rollup declaration."""
@@ -103,7 +117,14 @@ class Measure:
 
     @property
     def _argument_text(self) -> str:
-        return sql_of(self.argument, lambda c: plain_or_quoted(c.value)) if self.argument else "*"
+        text = sql_of(self.argument, lambda c: plain_or_quoted(c.value)) if self.argument else "*"
+        return text + self._order_sql(plain_or_quoted)
+
+    def _order_sql(self, name_of: Callable[[str], str]) -> str:
+        keys = (
+            sql_of(one.expression, lambda c: name_of(c.value)) + one.direction for one in self.order
+        )
+        return f" ORDER BY {', '.join(keys)}" if self.order else ""
 
     @property
     def type(self) -> Type:
@@ -112,7 +133,7 @@ class Measure:
             return BIGINT
         if self.function == BITMAP:
             return Type.of("BIT")
-        if self.function in {"min", "max", SKETCH}:
+        if self.function in {"min", "max", FIRST, SKETCH}:
             return self.argument.type.plain
         return sum_type(self.argument.type) if self.function == "sum" else DOUBLE
 
@@ -120,7 +141,7 @@ class Measure:
     def column(self) -> Column:
         """The column that stores this measure in the rollup table."""
         text = self._argument_text
-        if self.argument is not None and self.argument.operator != "COLUMN":
+        if self.order or (self.argument is not None and self.argument.operator != "COLUMN"):
             # Column names ignore case, but the strings in an expression do not.
             text = f"#{hashlib.sha256(text.encode()).hexdigest()[:16]}"
         name = f"{_PREFIX}{self.function}({text})"
@@ -153,8 +174,10 @@ class Measure:
             return f"{BITMAP}({quoted(name)}, 0, getvariable({quoted_text(name)}))"
         if self.function == BITMAP:
             return f"{BITMAP}(CAST({value} AS BIGINT){self.bounds_sql})"
+        if self.function == FIRST and self.type == FLOAT:  # DuckDB would turn -0.0 into 0.0.
+            value = f"CAST({value} AS DOUBLE)"
         if self.function != MEAN:
-            return f"CAST({self.function}({value}) AS {self.type})"
+            return f"CAST({self.function}({value}{self._order_sql(quoted)}) AS {self.type})"
         # Clamping to min and max makes the mean of equal values exact, so their variance is 0.
         value = f"CAST({value} AS DOUBLE)"
         return f"least(greatest(favg({value}), min({value})), max({value}))"
@@ -188,22 +211,80 @@ def _key(function: str, argument: Expression | None) -> str:
 COUNT: Final = Measure("count")
 
 
-def parse_aggregate(text: str) -> tuple[Function, Expression | None]:
+def parse_aggregate(text: str) -> AggregateCall:
     """Parse an aggregate call, and check that it uses only the supported functions.
-
-    Return the aggregate's row and its untyped argument. For `count(*)`, the argument is None.
 
     Raises:
         UnsupportedExpression: If a rollup cannot store the aggregate.
     """
-    function, argument = parse_call(text)
-    if function not in FUNCTIONS or FUNCTIONS[function].rollup is None:
-        raise UnsupportedExpression(f"the aggregate {function} is not supported")
-    if FUNCTIONS[function].arity == 0:
-        raise UnsupportedExpression(f"{function} takes no argument")
-    if argument is not None:
-        check_operators(argument)
-    return FUNCTIONS[function], argument
+    name, arguments, order = call = parse_call(text)
+    row = FUNCTIONS.get(name)
+    if row is None or not (row.rollup or row.row_choice):
+        raise UnsupportedExpression(f"the aggregate {name} is not supported")
+    if row.arity == 0:
+        raise UnsupportedExpression(f"{name} takes no argument")
+    if row.row_choice is None:
+        if arguments[1:] or order:
+            raise UnsupportedExpression(
+                f"{name} is supported only with one argument and no ORDER BY"
+            )
+    elif not is_row_choice(row.row_choice, len(arguments), is_ordered=bool(order)):
+        form = "x, y" if row.row_choice.is_by_argument else "x ORDER BY y"
+        raise UnsupportedExpression(f"{name} is supported only as {name}({form})")
+    for node in call.expressions:
+        check_operators(node)
+    return call
+
+
+def is_row_choice(choice: RowChoice, arguments: int, *, is_ordered: bool) -> bool:
+    """Return whether a call with that number of arguments chooses one row by a sort key."""
+    return (arguments, is_ordered) == ((2, False) if choice.is_by_argument else (1, True))
+
+
+def declared_measures(
+    call: AggregateCall, resolve: Callable[[Expression], Expression]
+) -> tuple[Measure, ...]:
+    """Return the measures for a result of `parse_aggregate`. `resolve` is passed to `typed`.
+
+    Raises:
+        UnsupportedExpression: If no rollup can store the aggregate for the types of its columns.
+    """
+    row, arguments = FUNCTIONS[call.function], [typed(one, resolve) for one in call.arguments]
+    if row.row_choice is None:
+        return stored_measures(row, next(iter(arguments), None))
+    keys = [one._replace(expression=typed(one.expression, resolve)) for one in call.order]
+    order = order_of_choice(row.row_choice, arguments[0], keys or [SortKey(arguments[1])])
+    order = tuple(one for one in order if one.expression.columns)
+    if not order:
+        raise UnsupportedExpression("its sort keys are constants")
+    nodes = arguments[0], *(one.expression for one in order)
+    columns = [column for node in nodes for column in node.columns]
+    if other := next((one for one in columns if not can_group(one.type)), None):
+        raise UnsupportedExpression(f"column {other.value} has the type {other.type.abbreviated}")
+    return tuple(Measure(FIRST, column, order=order) for column in columns)
+
+
+def order_of_choice(
+    choice: RowChoice, value: Expression | None, keys: Sequence[SortKey]
+) -> tuple[SortKey, ...]:
+    """Return the order whose first row determines an aggregate of `value` with the sort `keys`.
+
+    `value` is needed only for `RowChoice.skips_nulls`.
+
+    Raises:
+        UnsupportedExpression: If the type of a key is not supported.
+    """
+    for kind in (one.expression.type for one in keys):
+        # `arg_max` converts other types to strings, which sort differently.
+        is_native = kind.is_number or kind.is_time or kind == VARCHAR
+        if not is_scalar(kind) or (choice.is_by_argument and not is_native):
+            raise UnsupportedExpression(f"a sort key has the type {kind.abbreviated}")
+    if choice.is_reversed:
+        moves_nulls = not choice.is_by_argument
+        keys = [SortKey(x, not desc, nulls != moves_nulls) for x, desc, nulls in keys]
+    if choice.skips_nulls and value is not None:
+        keys = [SortKey(typed(Expression("IS NULL", (value,)), lambda column: column)), *keys]
+    return tuple(keys)
 
 
 def stored_measures(function: Function, argument: Expression | None) -> tuple[Measure, ...]:
@@ -260,12 +341,12 @@ def bitmap_measures(argument: Expression, values: range) -> tuple[Measure, ...]:
 
 def measure_of(template: str, argument: Expression) -> Measure:
     """Return the measure `template`, such as `sum(ln({x}))`, of the typed expression `argument`."""
-    function, node = _parse_template(template)
-    return Measure(function, node and typed(node, lambda _: argument))
+    function, (node,), _ = _parse_template(template)
+    return Measure(function, typed(node, lambda _: argument))
 
 
 @cache
-def _parse_template(template: str) -> tuple[str, Expression | None]:
+def _parse_template(template: str) -> AggregateCall:
     return parse_call(template.format(x="x"))
 
 

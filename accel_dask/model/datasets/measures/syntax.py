@@ -12,12 +12,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.types import UNKNOWN, Type
+
+_T = TypeVar("_T")
 
 MAX_CHARACTERS: Final = 2000
 _MAX_DEPTH: Final = 40
@@ -108,18 +110,47 @@ class Expression:
 NULL: Final = Expression("NULL", value="NULL")
 
 
-def parse_call(text: str) -> tuple[str, Expression | None]:
-    """Parse an aggregate call, and return its lowercase function name and its argument.
+class SortKey(NamedTuple):
+    """An element of an ORDER BY clause."""
 
-    The argument of `count(*)` is None. A FILTER clause is moved into the argument: `f(x) FILTER
-    (WHERE c)` becomes `f(CASE WHEN c THEN x END)`. The two forms are equivalent for aggregates that
-    ignore NULL.
+    expression: Expression
+    is_descending: bool = False
+    has_nulls_first: bool = False
+
+    @property
+    def direction(self) -> str:
+        """The SQL that follows the expression."""
+        return " DESC" * self.is_descending + " NULLS FIRST" * self.has_nulls_first
+
+
+class AggregateCall(NamedTuple):
+    """A parsed call of an aggregate."""
+
+    function: str
+    """The lowercase name."""
+    arguments: tuple[Expression, ...]
+    """The arguments. `count(*)` has none."""
+    order: tuple[SortKey, ...] = ()
+
+    @property
+    def expressions(self) -> list[Expression]:
+        return [*self.arguments, *(key.expression for key in self.order)]
+
+
+def parse_call(text: str) -> AggregateCall:
+    """Parse an aggregate call.
+
+    If the call has at most one argument and no ORDER BY, it can have a FILTER clause, which is
+    moved into the argument: `f(x) FILTER (WHERE c)` becomes `f(CASE WHEN c THEN x END)`. The two
+    forms are equivalent for aggregates that ignore NULL.
 
     Raises:
         UnsupportedExpression: If the text is not such a call.
     """
-    function, argument = _Parser(text).call()
-    return function, argument and within_limits(argument)
+    call = _Parser(text).call()
+    for node in call.expressions:
+        within_limits(node)
+    return call
 
 
 def parse_expression(text: str) -> Expression:
@@ -291,24 +322,35 @@ class _Parser:
         self._at = 0
         self._depth = 0
 
-    def call(self) -> tuple[str, Expression | None]:
+    def call(self) -> AggregateCall:
         function = folded(self._take())
         self._expect("(")
-        argument = None
+        arguments: tuple[Expression, ...] = ()
+        order: tuple[SortKey, ...] = ()
         if self._peek(1) == ")" and self._peek() in _RESERVED - {"null", "true", "false"}:
-            argument = Expression("COLUMN", value=self._take())
+            arguments = (Expression("COLUMN", value=self._take()),)
         elif not self._skip("*") and self._peek() != ")":
-            argument = self._expression()
+            arguments = self._list(self._expression)
+        if arguments and self._skip("order"):
+            self._expect("by")
+            order = self._list(self._sort_key)
         self._expect(")")
-        if argument is None and function != "count":
+        if not arguments and function != "count":
             raise UnsupportedExpression("* is allowed only in count(*)")
-        if self._skip("filter"):
+        if len(arguments) < 2 and not order and self._skip("filter"):
             self._expect("(")
             self._skip("where")
-            argument = filtered(argument, self._expression())
+            arguments = (filtered(next(iter(arguments), None), self._expression()),)
             self._expect(")")
         self._expect("")
-        return function, argument
+        return AggregateCall(function, arguments, order)
+
+    def _sort_key(self) -> SortKey:
+        node, is_descending = self._expression(), not self._skip("asc") and self._skip("desc")
+        has_nulls_first = False
+        if self._skip("nulls") and not (has_nulls_first := self._skip("first")):
+            self._expect("last")
+        return SortKey(node, is_descending, has_nulls_first)
 
     def scalar(self) -> Expression:
         node = self._expression()
@@ -436,11 +478,15 @@ class _Parser:
 
     def _arguments(self) -> tuple[Expression, ...]:
         self._expect("(")
-        arguments = [self._expression()]
-        while self._skip(","):
-            arguments.append(self._expression())
+        arguments = self._list(self._expression)
         self._expect(")")
-        return tuple(arguments)
+        return arguments
+
+    def _list(self, read: Callable[[], _T]) -> tuple[_T, ...]:
+        elements = [read()]
+        while self._skip(","):
+            elements.append(read())
+        return tuple(elements)
 
     def _type(self) -> str:
         if self._peek() not in _TYPES:
