@@ -64,6 +64,26 @@ def test_field_equals_the_member_of_the_document(
 
 
 @pytest.mark.parametrize(
+    "field",
+    [
+        "place #>> '{geo,zone}'",
+        "(place #>> array['geo', 'zone']::text[])::text",
+        "place #> '{geo}' ->> 'zone'",
+        "json_extract_path_text(place, 'geo', 'zone')",
+    ],
+)
+def test_path_reads_the_rollup_of_its_chain(gateway: PlanningGateway, field: str) -> None:
+    sql = "SELECT {} AS k, count(*) FROM events GROUP BY 1 ORDER BY 1"
+    plan, chain = (
+        gateway.plan(sql.format(x), "postgres") for x in (field, "place->'geo'->>'zone'")
+    )
+    assert plan.datasets[0].rollup
+    assert gateway.world.run(plan) == gateway.world.run(chain)
+    other = gateway.plan(sql.format(field.replace("zone", "area")), "postgres")
+    assert gateway.world.relation(other).fetchall() == [(None, 4200)]
+
+
+@pytest.mark.parametrize(
     ("key", "path"), [("place->'geo'", "->>'zone'"), ("place::json", "->>'n'")]
 )
 def test_member_of_a_grouping_key(gateway: PlanningGateway, key: str, path: str) -> None:

@@ -25,7 +25,7 @@ OPERANDS = {
     "time": ("c", "TIME '1:00'"),
     "timestamp": ("ts", "d::timestamp"), "timestamptz": ("tz", "ts::timestamptz"),
     "interval": ("v",), "bytea": ("x",), "array": ("a",), "any": ("i",), "json": ("NULL::json",),
-    "jsonb": ("NULL::jsonb",),
+    "jsonb": ("NULL::jsonb",), "_text": ("ARRAY['a']",),
 }  # fmt: skip
 
 

@@ -30,8 +30,7 @@ _REWRITES: Final = {
     for names, rewrite in {
         "@> <@ &&": "Use x = ANY (array) for arrays, or compare the result of ->> for JSON",
         "? ?| ?&": "Use document -> 'key' IS NOT NULL",
-        "#> #>> json_extract_path json_extract_path_text jsonb_extract_path "
-        "jsonb_extract_path_text jsonb_path_query": "Use a chain such as document -> 'a' ->> 'b'",
+        "jsonb_path_query": "Use a chain such as document -> 'a' ->> 'b'",
         "json_object_agg jsonb_object_agg": "Use json_agg(json_build_object('key', k, 'value', v))",
         "array_append array_prepend": "Use array || element",
         "array_remove": "Use array_agg(x) FILTER (WHERE ...) to leave out elements",

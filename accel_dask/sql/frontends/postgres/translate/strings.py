@@ -331,6 +331,10 @@ def _split_part(_: Context, value: Value, separator: Value, position: Value) -> 
     return composed(template, types.TEXT, value, separator, position)
 
 
+_PATHS: Final = ";".join("T" + " text" * keys for keys in range(1, 9))
+"""The parameters of `json_extract_path`, for up to eight keys."""
+
+
 def _json_member(kind: PgType, context: Context, document: Value, key: Value) -> Value:
     known = key.known("a JSON key")
     if known is None:
@@ -351,6 +355,28 @@ def _json_member(kind: PgType, context: Context, document: Value, key: Value) ->
     if field and field.type.engine in _PLAIN_FIELDS:  # This is ten times as fast as `to_json`.
         return convert(context, field, kind)
     return composed("json_extract_string({0}, {path})", kind, document, path=string(path))
+
+
+def _json_path(context: Context, document: Value, *keys: Value, is_text: bool) -> Value:
+    """Translate a path of object keys as a chain of `->`, so that both match the same rollups."""
+    kind = types.TEXT if is_text else document.type
+    for depth, key in enumerate(keys, 1):
+        if re.fullmatch(r"\s*[-+]?[0-9]+", key.known("a JSON key") or ""):
+            raise not_supported(
+                "a number in a JSON path", "use -> 0 for an element, or -> '0' for a key"
+            )
+        document = _json_member(
+            kind if depth == len(keys) else document.type, context, document, key
+        )
+    return document
+
+
+def _json_path_array(context: Context, document: Value, path: Value, *, is_text: bool) -> Value:
+    if path.items is None and path.known("a JSON path") is None:
+        return null(types.TEXT if is_text else document.type)
+    if not path.items:
+        raise not_supported("an empty JSON path", "use the document itself")
+    return _json_path(context, document, *path.items, is_text=is_text)
 
 
 def _field(nested: Value, name: str) -> Value | None:
@@ -464,4 +490,10 @@ STRING_FUNCTIONS: Final = (
     *declare("->", "json text; json int4", partial(_json_member, types.JSON)),
     *declare("->", "jsonb text; jsonb int4", partial(_json_member, types.JSONB)),
     *declare("->>", "T text; T int4", partial(_json_member, types.TEXT), "json jsonb"),
+    *declare("#>", "T _text", partial(_json_path_array, is_text=False), "json jsonb"),
+    *declare("#>>", "T _text", partial(_json_path_array, is_text=True), "json jsonb"),
+    *declare("json_extract_path", _PATHS, partial(_json_path, is_text=False), "json"),
+    *declare("jsonb_extract_path", _PATHS, partial(_json_path, is_text=False), "jsonb"),
+    *declare("json_extract_path_text", _PATHS, partial(_json_path, is_text=True), "json"),
+    *declare("jsonb_extract_path_text", _PATHS, partial(_json_path, is_text=True), "jsonb"),
 )
