@@ -116,14 +116,13 @@ def is_read_as_set(select: exp.Expr) -> bool:
 
 
 def is_array_query(query: exp.Expr) -> bool:
-    """Return whether `query` is the SELECT in `ARRAY(SELECT ...)`.
+    """Return whether `query` is the argument of `ARRAY(...)`.
 
     DuckDB copies the sort keys of such a SELECT into its select list. There, a column takes
-    precedence over an alias, and ALL stands for the columns of the FROM clause.
+    precedence over an alias, and ALL stands for the columns of the FROM clause. The sort keys of a
+    set operation see only the names of its result, and then the enclosing query.
     """
-    inner = query.unnest() if isinstance(query, exp.Subquery) else query
-    around = query.find_ancestor(exp.Array, exp.Select, exp.SetOperation)
-    return called(around) == "array" and isinstance(inner, exp.Select)
+    return called(query.find_ancestor(exp.Array, exp.Select, exp.SetOperation)) == "array"
 
 
 def own_nodes(node: exp.Expr) -> list[exp.Expr]:

@@ -139,7 +139,8 @@ class Omitted(NamedTuple):
     """The words of a statement that its tree does not have as an identifier or a function's name.
 
     Most are keywords. However, sqlglot takes some columns for keywords, and drops some arguments
-    that it does not expect. An assembled statement can have more words here than in its text.
+    that it does not expect. The `IMPLIED_WORDS` of macros count too. An assembled statement can
+    have more words here than in its text.
     """
 
     words: frozenset[str] = frozenset()

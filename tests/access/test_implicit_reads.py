@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack
 
+import duckdb
 import pytest
 from planner_spread_world import ACME
 from planning_gateway import PlanningGateway, planning_gateway
 
-from accel_dask.errors import UnsupportedQuery
-from accel_dask.model.access.roles import Grant, Mask, Role, TenantAccess
+from accel_dask.errors import InvalidQuery, UnsupportedQuery
+from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAccess
 from accel_dask.model.principal import Principal
 
 USER = Principal(user="meg", tenant=ACME, roles=("clerk",))
@@ -67,3 +68,60 @@ def test_sort_key_of_an_array_reads_only_visible_values(
     for gateway in twins:
         plan = gateway.plan(f"SELECT {value} AS ids", user=USER)
         assert gateway.world.relation(plan).fetchall() == [([0, 1, 2, 3],)]
+
+
+@pytest.mark.parametrize("name", ["salary", "other"])
+def test_sort_key_of_a_union_in_an_array_finds_no_hidden_column(name: str) -> None:
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=(GRANTS["hidden"],))], ())
+    tables = {"staff": ("SELECT 1 AS salary, 2 AS id", "0")}
+    sql = (
+        f"SELECT ARRAY(SELECT 1 AS a UNION ALL SELECT 2 AS {name} ORDER BY {name}) AS x FROM staff"
+    )
+    with (
+        planning_gateway(1, {}, access, tables=tables) as gateway,
+        pytest.raises((InvalidQuery, duckdb.BinderException)),
+    ):
+        gateway.world.run(gateway.plan(sql, user=USER))
+
+
+RECENT = "ts > ago(INTERVAL 30 DAY)"
+EARLY = """TIMESTAMPTZ '1900-01-01' AS "current_timestamp\""""
+EVENTS = "FROM (VALUES (1, TIMESTAMPTZ '2001-01-01'), (2, TIMESTAMPTZ '2999-01-01')) t(id, ts)"
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"SELECT max(id) * count(id) FROM events, (SELECT {EARLY}) AS s",
+        f"SELECT max(id) * count(id) FROM (SELECT id, {EARLY} FROM events)",
+        f"SELECT (SELECT max(id) * count(id) FROM events) FROM (SELECT {EARLY}) AS s",
+    ],
+)
+@pytest.mark.parametrize(
+    "grant",
+    [
+        Grant(table="events", where=RECENT),
+        Grant(table="events", masks=(Mask(column="id", expression=f"if({RECENT}, id, NULL)"),)),
+        Grant(table="recent"),
+    ],
+    ids=["policy", "mask", "view"],
+)
+def test_column_does_not_replace_the_clock_of_a_macro(grant: Grant, sql: str) -> None:
+    view = SqlView(tenant=ACME, name="recent", sql=f"SELECT id FROM events WHERE {RECENT}")
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=(grant,))], [view])
+    with planning_gateway(1, {}, access, tables={"events": (EVENTS, "0")}) as gateway:
+        plan = gateway.plan(sql.replace("events", grant.table), user=USER)
+        assert gateway.world.relation(plan).fetchall() == [(2,)]
+
+
+@pytest.mark.parametrize("source", ["t", "(SELECT * FROM t)"])
+def test_macro_does_not_read_a_hidden_column(source: str) -> None:
+    grant = Grant(table="t", columns=("id",))
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=(grant,))], ())
+    with planning_gateway(
+        1, {}, access, tables={"t": (f"SELECT 1 AS id, {EARLY}", "0")}
+    ) as gateway:
+        plan = gateway.plan(
+            f"SELECT max(year(ago(INTERVAL 0 DAY))) > 2000 FROM {source}", user=USER
+        )
+        assert gateway.world.relation(plan).fetchall() == [(True,)]

@@ -328,7 +328,7 @@ class _Binder:
 
     def _set_operation(self, node: exp.SetOperation) -> Output:
         left, right = self._query(node.this), self._query(node.expression)
-        self._record_order_items(node, (*left.names, *right.names))
+        self._record_order_items(node, (*left.names, *right.names), in_array=left.names)
         self._nested(node, _TAIL_ARGS, Joined())
         output = self._record_output(node, combined(node, left, right))
         is_plain = has_only(node, "this", "expression", "distinct", "with_", *_TAIL_ARGS)
@@ -347,10 +347,12 @@ class _Binder:
         output = self._record_output(node, selected(node, joined, self._types_of, has_special))
         return output if _is_transparent(node, has_special) else output.sealed()
 
-    def _record_order_items(self, query: exp.Expr, names: Iterable[str]) -> None:
+    def _record_order_items(
+        self, query: exp.Expr, names: Iterable[str], in_array: Iterable[str] = ()
+    ) -> None:
         order = query.args.get("order")
         elements = [ordered.this for ordered in order.expressions] if order is not None else []
-        names = () if elements and is_array_query(query) else names
+        names = in_array if elements and is_array_query(query) else names
         self.item_names.update(id(by) for by in elements if ordered_by(by, names))
 
     def _record_output(self, query: exp.Expr, output: Output) -> Output:

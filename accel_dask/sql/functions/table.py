@@ -44,6 +44,8 @@ CLOCK_WORDS: Final = frozenset(
 
 If a column has the same name as the keyword, the column takes precedence.
 """
+IMPLIED_WORDS: Final = {"ago": "current_timestamp"}
+"""The macros whose definitions contain one of `CLOCK_WORDS`, which a column can replace too."""
 SESSION_WORDS: Final = frozenset(
     ["current_catalog", "current_role", "current_schema", "current_user", "session_user", "user"]
 )

@@ -78,7 +78,9 @@ def check_order(order: exp.Order) -> None:
         UnsupportedQuery: If such a construct has ORDER BY ALL.
     """
     owner = order.parent if order.arg_key == "order" else None
-    is_in_query = isinstance(owner, exp.Query | exp.Pivot) and not is_array_query(owner)
+    is_in_query = isinstance(owner, exp.Query | exp.Pivot) and (
+        isinstance(owner.unnest(), exp.SetOperation) or not is_array_query(owner)
+    )
     if not is_in_query and any(isinstance(one.this, exp.Var) for one in order.expressions):
         raise UnsupportedQuery(
             "ORDER BY ALL is not supported inside a function call or ARRAY(...). List the sort "

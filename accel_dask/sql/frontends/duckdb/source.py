@@ -20,7 +20,7 @@ from accel_dask.sql.frontends.duckdb.checks import nodes_of, parse_statement
 from accel_dask.sql.frontends.duckdb.lexemes import check_calls, render, tokenize
 from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
-from accel_dask.sql.functions.table import CLOCK_WORDS, SIZED
+from accel_dask.sql.functions.table import CLOCK_WORDS, IMPLIED_WORDS, SIZED
 from accel_dask.sql.lexer.keywords import RESERVED
 from accel_dask.sql.tree import CATALOG, LEAVES, SPAN, Edit, Omitted, ParameterMark, called
 
@@ -161,7 +161,8 @@ class Source(Tokens):
             and lexeme.start not in known
             and not (calls.get(start) == lexeme.word and self._is_call(lexeme.word, end))
         }
-        operands = set[str]()
+        operands = {IMPLIED_WORDS[name] for name in calls.values() if name in IMPLIED_WORDS}
+        words |= operands
         for at, token in enumerate(self._tokens):
             lexeme = self.lexemes[self._at[token.start]]
             if not lexeme.word or token.start in known:

@@ -31,7 +31,7 @@ from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import SERIES
-from accel_dask.sql.functions.table import FUNCTIONS, SIZED
+from accel_dask.sql.functions.table import FUNCTIONS, IMPLIED_WORDS, SIZED
 from accel_dask.sql.lexer.keywords import (
     KEYWORDS_BEFORE_PARENTHESIS,
     TYPES_WITH_ARGUMENTS,
@@ -345,6 +345,23 @@ def variations(sql: str) -> Iterator[str]:
 def test_syntax_tree_shows_every_column_that_duckdb_reads(sql: str) -> None:
     assert parse(sql, CONTEXT.tenant, CONTEXT.quota)
     assert [one for one in variations(sql) if unseen_reads(one)] == []
+
+
+def test_implied_words_are_all_names_that_macros_take_from_their_callers() -> None:
+    macros = (
+        ENGINE.cursor()
+        .sql("""
+        SELECT function_name, parameters, json_serialize_sql('SELECT ' || macro_definition)
+        FROM duckdb_functions() WHERE function_type = 'macro'""")
+        .fetchall()
+    )
+    found = {
+        (name, word)
+        for name, parameters, tree in macros
+        for word in _reads(json.loads(tree))
+        if name in FUNCTIONS and word not in map(str.lower, parameters)
+    }
+    assert found == {*IMPLIED_WORDS.items()}
 
 
 def test_no_keyword_names_a_forbidden_function() -> None:
