@@ -336,7 +336,8 @@ def _random_statement(rng: random.Random) -> str:
         key + rng.choice(["", " DESC"]) + rng.choice(["", " NULLS FIRST", " NULLS LAST"])
         for key in by
     )
-    values = rng.sample(["ts", "temp", "temp + id", "state", "site", "name", "level", "id"], 3)
+    # Depending on its plan, DuckDB returns a FLOAT -0.0 as 0.0, even without a rollup.
+    values = rng.sample(["ts", "temp", "temp + id", "state", "site", "name", "level + 0", "id"], 3)
     join = rng.choice(["readings JOIN devices", "readings LEFT JOIN devices"])
     source = f"FROM {join} USING (device) WHERE {rng.choice([DAYS, HOURS, 'grade > 0', 'true'])}"
     items, partition = ", ".join(values), ", ".join(keys)
