@@ -82,10 +82,8 @@ class FirstValues:
     def _add_select(self, found: Partitioning) -> None:
         scope, select = self._scope, self._scope.select
         partition, order = found
-        known, types = (
-            {identity(key, scope) for key in partition},
-            {*map(type, map(unparenthesized, partition))},
-        )
+        known = {identity(key, scope) for key in partition}
+        types = {type(unparenthesized(key)) for key in partition}
 
         def is_key(node: exp.Expr) -> bool:
             return type(unparenthesized(node)) in types and identity(node, scope) in known

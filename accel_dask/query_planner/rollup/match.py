@@ -313,9 +313,12 @@ class RollupMatch:
         is_random = not RANDOM_FUNCTIONS.isdisjoint(parsed.calls)
         if not self._scope.is_plain or is_random:
             raise NoMatch("the query has an unsupported FROM clause or a random function")
-        words = filter(parsed.mentions, CLOCK_WORDS | SESSION_WORDS)
-        if word := next((one for one in words if one in self._whole_fact.columns), ""):
-            raise NoMatch(f"the column {word} has the name of a function", "rename the column")
+        # The tree has a call for such a word, but DuckDB reads the column.
+        words = (CLOCK_WORDS | SESSION_WORDS) & {*parsed.calls, *parsed.omitted.operands}
+        if word := min(words & self._whole_fact.columns.keys(), default=""):
+            raise NoMatch(
+                f"the column {word} has the name of a function", "put it in double quotes"
+            )
         self._check_joins()
         suspects = parsed.find_all(*_REFUSED, exp.Star, exp.Dot, exp.Struct)
         are_harmless = all(type(x) is exp.Star and type(x.parent) is exp.Count for x in suspects)

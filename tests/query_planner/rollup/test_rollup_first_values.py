@@ -267,6 +267,16 @@ def test_column_with_the_name_of_a_function_is_not_taken_for_the_call() -> None:
         assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
 
 
+@pytest.mark.parametrize("name", ["user", '"user"', '"current_date"'])
+def test_column_with_the_name_of_a_function_can_be_a_dimension(name: str) -> None:
+    tables = {"t": (f"SELECT i % 2 AS {name} FROM range(99) r(i)", "0")}
+    with planning_gateway(1, {"t": [f"r: {name}; count(*)"]}, tables=tables) as gateway:
+        sql = f"SELECT {name}, count(*) AS n FROM t GROUP BY 1 ORDER BY 1"
+        plan = gateway.plan(sql)
+        assert plan.datasets[0].rollup
+        assert gateway.world.run(plan) == gateway.world.expected(sql)
+
+
 def test_tied_columns_come_from_one_row() -> None:
     rollup = parse_rollup("r: k; first(id + whole + length(label) + fraction ORDER BY tied)")
     rows = """SELECT i AS id, i % 5000 AS k, i % 2 AS tied, i::HUGEINT AS whole,
