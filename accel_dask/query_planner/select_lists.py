@@ -19,6 +19,7 @@ from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.compose import Sql, identifier, listed, number
+from accel_dask.sql.frontends.duckdb.clauses import IMPLICIT_ALIAS
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.nodes import clauses_of, distinct_keys, may_be_opaque, own_select
 from accel_dask.sql.rewrites.inlining import numbers_rows, readers_of, starred
@@ -101,7 +102,9 @@ def _is_read_by_names(select: exp.Select, names: Names) -> bool:
     rows = {folded(one.alias_or_name) for one in readers}
     for column, joined in names.bindings.columns.values():
         # Any other name that is no column might stand for a whole row.
-        is_alias = not column.table and folded(column.name) in joined.aliases - rows
+        name = folded(column.name)
+        is_row = name in rows or IMPLICIT_ALIAS.fullmatch(name)
+        is_alias = not column.table and name in joined.aliases and not is_row
         if joined.find(column) is None and not is_alias and not column.is_star:
             return False
     around = filter(None, map(own_select, readers))

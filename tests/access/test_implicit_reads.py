@@ -58,6 +58,7 @@ def test_implicit_read_is_rejected(twins: list[PlanningGateway], sql: str) -> No
         "ARRAY((SELECT id AS salary FROM staff ORDER BY salary) LIMIT 4)",
         "ARRAY(SELECT id AS salary FROM (SELECT id FROM staff) AS s GROUP BY id ORDER BY salary)",
         "ARRAY(SELECT id FROM staff ORDER BY 1)",
+        "ARRAY(FROM (VALUES (1), (0), (3), (2) ORDER BY ALL))",
         "ARRAY(SELECT id FROM staff UNION SELECT 0 ORDER BY ALL)",
         "[(SELECT id FROM staff ORDER BY ALL LIMIT 1), 1, 2, 3]",
     ],

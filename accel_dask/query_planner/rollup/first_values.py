@@ -36,6 +36,7 @@ from accel_dask.sql.calls import calls_and_columns, row_of, without_filter
 from accel_dask.sql.constants import constant_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
 from accel_dask.sql.functions.records import RowChoice
+from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.nodes import clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.tree import called
 
@@ -100,6 +101,7 @@ class FirstValues:
         aliases = (x for x in filters if folded(x.name) in scope.aliases and not scope.resolve(x))
         # Through an alias, a key or a filter would read the first value instead of each row's.
         has_alias = not all(map(scope.resolve, inputs)) or any(aliases)
+        has_alias |= not scope.aliases.isdisjoint(CLOCK_WORDS | SESSION_WORDS)  # Some are calls.
         if not has_alias and not any(map(self._is_ambiguous, columns + inputs)):
             with suppress(UnsupportedExpression):
                 varying = [key for key in order if not is_key(key.node)]

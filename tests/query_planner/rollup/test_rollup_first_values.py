@@ -157,6 +157,8 @@ def test_unread_columns_of_a_subquery_are_not_stored(
 
 STORED = "r: device, site; first(id + temp + grade + device ORDER BY ts DESC), arg_max(temp, id)"
 ORDERED = "FROM readings ORDER BY device, ts DESC"
+FILTERED = ORDERED.replace("ORDER", "WHERE localtime < 9 ORDER")
+ROW = "unnamed_subquery"
 
 
 @pytest.mark.parametrize(
@@ -179,6 +181,8 @@ ORDERED = "FROM readings ORDER BY device, ts DESC"
             "SELECT DISTINCT ON (site) id AS k FROM readings WHERE k < 9 ORDER BY site, ts DESC",
             False,
         ),
+        (f"SELECT DISTINCT ON (device) id AS localtime {FILTERED}", False),
+        (f"SELECT {ROW} AS {ROW} FROM (SELECT DISTINCT ON (device) * {ORDERED})", False),
         (f"SELECT DISTINCT ON (device) struct_pack(temp) AS s {ORDERED}", False),
         ("SELECT first(struct_pack(temp) ORDER BY ts DESC) AS s FROM readings", False),
         (

@@ -30,9 +30,7 @@ def check_joins(join: exp.Join) -> None:
         UnsupportedQuery: If USING has a string, which DuckDB would take for the name of a column.
     """
     if not all(type(key) is exp.Identifier for key in clauses_of(join, "using")):
-        raise UnsupportedQuery(
-            "USING requires a list of column names. Write them without quotes or in double quotes."
-        )
+        raise UnsupportedQuery("USING accepts only column names. Put each name in double quotes.")
     owner = join.parent
     if owner is not None and not join.index and any(map(_is_filter, clauses_of(owner, "joins"))):
         _visible_names(owner)
@@ -78,7 +76,7 @@ def check_order(order: exp.Order) -> None:
         UnsupportedQuery: If such a construct has ORDER BY ALL.
     """
     owner = order.parent if order.arg_key == "order" else None
-    is_in_query = isinstance(owner, exp.Query | exp.Pivot) and (
+    is_in_query = isinstance(owner, exp.Query | exp.Pivot | exp.Values) and (
         isinstance(owner.unnest(), exp.SetOperation) or not is_array_query(owner)
     )
     if not is_in_query and any(isinstance(one.this, exp.Var) for one in order.expressions):
