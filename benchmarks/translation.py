@@ -215,7 +215,7 @@ OPERANDS: Final = {
     "int2": "s s", "int4": "m m", "int8": "b m::int8", "numeric": "n n", "inexact": "(m/1.3)",
     "float4": "r", "float8": "u", "text": "t 'a' 'b' 'g'", "bool": "y", "date": "d", "time": "c",
     "timestamp": "ts", "timestamptz": "tz", "interval": "v", "bytea": "x", "array": "a", "any": "m",
-    "json": "j", "jsonb": "j::jsonb",
+    "json": "j", "jsonb": "j::jsonb", "_text": "'{a}'",
 }  # fmt: skip
 """The arguments with which a PostgreSQL signature is called, by type and then by position."""
 CONSTANT_ARGUMENTS: Final = {
@@ -232,6 +232,9 @@ CONSTANT_ARGUMENTS: Final = {
     "to_date": {0: "iso", 1: "'YYYY-MM-DD'"},
     "parse_ident": {0: "'a.b'"},
     "-> ->>": {1: "'a'"},
+    "json_extract_path json_extract_path_text jsonb_extract_path jsonb_extract_path_text": {
+        1: "'a'"
+    },
     "~~ ~~* !~~ !~~*": {1: "'%a1%'"},
     "array_length array_upper array_lower lag lead nth_value": {1: "1"},
     "ntile": {0: "4"},
@@ -265,6 +268,9 @@ NATIVE_FORMS: Final = {
     "initcap": "array_to_string([upper(w[1]) || lower(w[2:]) "
     r"FOR w IN regexp_extract_all(t, '\w+\W*|\W+')], '')",
     "justify_interval": "normalized_interval(v)", "justify_hours": "normalized_interval(v)",
+    "#>": "j -> 'a'", "json_extract_path": "j -> 'a'", "jsonb_extract_path": "j -> 'a'",
+    "#>>": "j ->> 'a'", "json_extract_path_text": "j ->> 'a'",
+    "jsonb_extract_path_text": "j ->> 'a'",
     "statement_timestamp": "now()", "clock_timestamp": "now()",
 }  # fmt: skip
 """Native forms by name, or by name and arguments, where DuckDB spells a call differently."""
@@ -317,7 +323,8 @@ def signature_case(signature: Signature) -> Case:
         expression = " ".join([*arguments[:-1], name, arguments[-1]])
     native = NATIVE_FORMS.get(call) or NATIVE_FORMS.get(name, expression)
     case = Case(POSTGRES, expression, native.format(*arguments, all=", ".join(arguments)))
-    if name == "->" and "jsonb" in signature.parameters:  # jsonb cannot be a GROUP BY key
+    # jsonb cannot be a GROUP BY key.
+    if name in ("->", "#>", "jsonb_extract_path") and "jsonb" in signature.parameters:
         case = case._replace(query=AGGREGATE.format("count({})"))
     case = case._replace(native=case.native.replace("::jsonb", ""))
     if name in ("regexp_matches", "regexp_split_to_table", "string_to_table"):
@@ -337,6 +344,8 @@ def signature_case(signature: Signature) -> Case:
 def all_cases() -> list[Case]:
     """Return the bucket expressions, followed by the other rules of both dialects."""
     signatures = [one for name in sorted(SIGNATURES) if name != "[]" for one in SIGNATURES[name]]
+    # A longer path is translated as a chain of paths with one key.
+    signatures = [x for x in signatures if "extract_path" not in x.name or len(x.parameters) == 2]
     series = "generate_series"
     return [
         *(case for one in BUCKETS.items() for case in parse_cases(*one, has_target=True)),

@@ -173,7 +173,7 @@ def _sales_of(seen: Seen) -> dict[str, Any]:
 def _reads_its_rollup(seen: Seen) -> bool:
     name, kind = _sales_of(seen)["rollup"], seen.tile.kind
     # These tiles need less than their declared rollup has, so the master can build a smaller one.
-    needs_less = kind in {"duration", "guarded filter", "stored condition"}
+    needs_less = kind in {"duration", "guarded filter", "latest row", "stored condition"}
     is_replaced = needs_less and name.startswith("auto")
     return seen.receipt["reuse"] == "rollup" and (is_replaced or name == ROLLUP_OF.get(kind, name))
 

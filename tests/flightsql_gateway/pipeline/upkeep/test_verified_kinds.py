@@ -1,4 +1,4 @@
-"""Verification compares every column of each kind of rollup query, and skips none of them."""
+"""Verification compares every column of each kind of rollup query, except for first rows."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from flightsql_gateway.pipeline.upkeep.comparison import difference
 pytestmark = pytest.mark.without("verification", because="The test takes the samples itself.")
 
 QUERIES = {kind: sql.format(when="ts >= '2020-01-01'") for kind, sql in KINDS.items()}
+LATEST_ROW = QUERIES.pop("latest row")
 QUERIES["calendar"] = BY_CALENDAR.format(when="period = 1")
 
 
@@ -55,3 +56,11 @@ def test_every_column_is_compared(site: AccessSite, kind: str, user: str) -> Non
         changed = "wrong" if pa.types.is_string(field.type) else first + 1
         wrong = found.set_column(index, field, pa.array([changed, *rest], field.type))
         assert difference(wrong, reference, expected), field.name
+
+
+def test_latest_row_is_skipped_because_a_tie_would_raise_a_false_alarm(site: AccessSite) -> None:
+    verifier = site.app.pipeline.verifier
+    site.table(ADMIN, LATEST_ROW)
+    rollups, query = verifier._tenants[TENANT].rollup_queries.popitem()
+    assert [name for _, name in rollups] == [ROLLUP_OF["latest row"]]
+    assert verifier.verify_rollups(query) == verification.SKIPPED
