@@ -232,9 +232,6 @@ CONSTANT_ARGUMENTS: Final = {
     "to_date": {0: "iso", 1: "'YYYY-MM-DD'"},
     "parse_ident": {0: "'a.b'"},
     "-> ->>": {1: "'a'"},
-    "json_extract_path json_extract_path_text jsonb_extract_path jsonb_extract_path_text": {
-        1: "'a'"
-    },
     "~~ ~~* !~~ !~~*": {1: "'%a1%'"},
     "array_length array_upper array_lower lag lead nth_value": {1: "1"},
     "ntile": {0: "4"},

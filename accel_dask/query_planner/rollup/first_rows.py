@@ -51,14 +51,14 @@ class Sorted(NamedTuple):
         return Sorted(ordered.this, *(bool(ordered.args.get(n)) for n in ("desc", "nulls_first")))
 
 
-class Partitioning(NamedTuple):
+class RowSelection(NamedTuple):
     """The keys by which a SELECT chooses its rows. Positions are replaced with their items."""
 
     partition: Sequence[exp.Expr]
     order: Sequence[Sorted]
 
 
-def partitioning_of(scope: SelectScope) -> Partitioning | None:
+def row_selection_of(scope: SelectScope) -> RowSelection | None:
     """Return how an ungrouped SELECT chooses its first rows, or None if it needs others too."""
     select, names = scope.select, scope.names
     is_sorted_outside = any(id(x) not in names.bindings.item_names for x in outer_sort_keys(select))
@@ -78,7 +78,7 @@ def _is_correlated(scope: SelectScope) -> bool:
     return any(source not in scope.sources for source, _ in keys)
 
 
-def _by_order(partition: Sequence[exp.Expr], scope: SelectScope) -> Partitioning | None:
+def _by_order(partition: Sequence[exp.Expr], scope: SelectScope) -> RowSelection | None:
     select, items = scope.select, scope.select.expressions
     order = [*map(Sorted.of, sort_elements(select))]
     if not order or select.args.get("qualify") or any(is_by_all(key.node) for key in order):
@@ -90,10 +90,10 @@ def _by_order(partition: Sequence[exp.Expr], scope: SelectScope) -> Partitioning
     keys = [bare(items[at[0] - 1]) if at else key for key, at in zip(keys, places, strict=True)]
     order = [key._replace(node=x) for key, x in zip(order, keys[len(partition) :], strict=True)]
     order += (Sorted(bare(items[at - 1])) for at in tie_breakers(select, scope.names))
-    return Partitioning(keys[: len(partition)], order)
+    return RowSelection(keys[: len(partition)], order)
 
 
-def _by_window(window: exp.Window, scope: SelectScope) -> Partitioning | None:
+def _by_window(window: exp.Window, scope: SelectScope) -> RowSelection | None:
     select, order = scope.select, window.args.get("order")
     is_plain = has_only(window, "this", "partition_by", "order", "over") and has_only(window.this)
     if called(window.this) != "row_number" or not is_plain or order is None:
@@ -114,7 +114,7 @@ def _by_window(window: exp.Window, scope: SelectScope) -> Partitioning | None:
     is_filtered = readers and all(_is_filtered(one, alias, scope.names) for one in readers)
     if not (is_filtered or _keeps_first(qualify, is_number, scope.names)):
         return None
-    return Partitioning(clauses_of(window, "partition_by"), [*map(Sorted.of, order.expressions)])
+    return RowSelection(clauses_of(window, "partition_by"), [*map(Sorted.of, order.expressions)])
 
 
 def _is_filtered(source: exp.Expr, column: str, names: Names) -> bool:

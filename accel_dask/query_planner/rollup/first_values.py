@@ -29,7 +29,7 @@ from accel_dask.model.datasets.measures.syntax import Expression, SortKey, Unsup
 from accel_dask.model.names import folded
 from accel_dask.query_planner.percentiles import percentile_of, subscript_of
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
-from accel_dask.query_planner.rollup.first_rows import Partitioning, Sorted, partitioning_of
+from accel_dask.query_planner.rollup.first_rows import RowSelection, Sorted, row_selection_of
 from accel_dask.sql.bind.identity import identity
 from accel_dask.sql.bind.scopes import SelectScope
 from accel_dask.sql.calls import calls_and_columns, row_of, without_filter
@@ -57,7 +57,7 @@ class FirstValues:
         self.calls: Final = {id(call) for call in calls if self._add_call(call)}
         """The IDs of the aggregates that choose a row."""
         is_grouped = calls or clauses_of(scope.select, "group", "having")
-        found = None if is_grouped else partitioning_of(scope)
+        found = None if is_grouped else row_selection_of(scope)
         self.keeps_first_rows: Final = found is not None
         """Whether the result depends only on the first row of each partition."""
         if found is not None:
@@ -80,7 +80,7 @@ class FirstValues:
             self._add_columns(own_nodes(function), found)
         return True
 
-    def _add_select(self, found: Partitioning) -> None:
+    def _add_select(self, found: RowSelection) -> None:
         scope, select = self._scope, self._scope.select
         partition, order = found
         known = {identity(key, scope) for key in partition}

@@ -236,9 +236,9 @@ class RollupMatch:
         """The measures that the edits so far read."""
         self._has_subqueries = len(text.parsed.find_all(exp.Query)) > 1
         self._is_optional = not names.bindings.keeps_rows(scan.reference.node, select)
+        self._check_shape()
         self._calls = [call for part in self._values() for call in calls_in(part)]
         self._first = FirstValues(self._scope, self._calls, resolve)
-        self._check_shape()
         self.row_cost: Final = row_cost(self._calls, names.type_of)
         """The cost of one rollup row without its bitmaps, relative to one row of the table."""
         is_grouped = bool(self._calls) or self._has_grouping()
