@@ -79,9 +79,7 @@ class TwoPhaseAggregation:
         self._name_of, select = name_of, scope.select
         self._split = partial(aggregate_of, type_of=names.type_of, exports_states=exports_states)
         self._has_sets = has_sets(select.args.get("group"))
-        self._notations = [
-            (key, notation(key, scope, text.parsed)) for key in grouping if self._has_sets
-        ]
+        self._notations = [(key, notation(key, scope)) for key in grouping if self._has_sets]
         self.keys: Final[dict[str, str]] = {}
         """The SQL of each key by its name: `grouping`, then the aggregates' arguments."""
         self.key_nodes: Final[list[exp.Expr]] = []
@@ -226,7 +224,7 @@ class TwoPhaseAggregation:
 
     def _check_notation(self, node: exp.Expr) -> None:
         """Check that DuckDB takes `node` for exactly those keys that have its identity."""
-        own = notation(node, self._scope, self._text.parsed)
+        own = notation(node, self._scope)
         for key, other in self._notations:
             if same_expression(node, key, self._scope):
                 is_ambiguous = own != other

@@ -96,7 +96,7 @@ class ComputedDimensions:
         scope, parsed = self._scope, self._parsed
         return same_expression(one, other, scope) and (
             not parsed.find_all(exp.Cube, exp.GroupingSets, exp.Rollup)
-            or notation(one, scope, parsed) == notation(other, scope, parsed)
+            or notation(one, scope) == notation(other, scope)
         )
 
     def edits(self, outside: Sequence[Edit] = ()) -> list[Edit]:

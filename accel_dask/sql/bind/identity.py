@@ -12,7 +12,7 @@ from accel_dask.sql.bind.scopes import SelectScope
 from accel_dask.sql.calls import calls_and_columns
 from accel_dask.sql.nodes import bare, unparenthesized
 from accel_dask.sql.printers.names import derived_name
-from accel_dask.sql.tree import ParsedQuery, called, span_of
+from accel_dask.sql.tree import called
 
 Identity = tuple[Hashable, ...]
 
@@ -39,9 +39,9 @@ def may_add_keys(scope: SelectScope, *, trusts_keys: bool = True) -> bool:
 
     DuckDB groups by each column that is in neither an aggregate nor a key. It does not recognize
     every key: `x::INT` is not `x::INT4`, and `(a AND b) AND c` has no part `a AND b`. Only a column
-    or a call with the same text therefore counts as a key, and without `trusts_keys`, nothing does.
+    or a call with the same `notation` therefore counts as a key. Without `trusts_keys`, none does.
     """
-    select, text = scope.select, scope.names.parsed.text
+    select = scope.select
     group, having = select.args.get("group"), select.args.get("having")
     if having is None or group is None or not group.args.get("all"):
         return False
@@ -49,23 +49,23 @@ def may_add_keys(scope: SelectScope, *, trusts_keys: bool = True) -> bool:
     def is_key(node: exp.Expr, item: exp.Expr) -> bool:
         if not same_expression(node, item, scope) or any(map(scope.names_other_item, node.walk())):
             return False
-        one, other = span_of(node), span_of(item)
-        is_copy = one and other and text[slice(*one)] == text[slice(*other)]
-        is_call = called(node) and not isinstance(node, exp.Connector)
-        return type(node) is exp.Column or bool(is_call and is_copy)
+        if not called(node) or isinstance(node, exp.Connector):
+            return type(node) is exp.Column
+        own = notation(node, scope)
+        return own is not None and own == notation(item, scope)
 
     items = [unparenthesized(bare(item)) for item in select.expressions] if trusts_keys else []
     keys = {id(node) for node in having.walk() if any(is_key(node, item) for item in items)}
     return any(map(scope.resolve, calls_and_columns(having, keys)))
 
 
-def notation(node: exp.Expr, scope: SelectScope, parsed: ParsedQuery) -> str | None:
+def notation(node: exp.Expr, scope: SelectScope) -> str | None:
     """Return the notation by which DuckDB recognizes the key of a grouping set, if it is known.
 
     `x::INT` and `x::INT4` have one `identity`, but are two keys, each of which is NULL in different
     rows. Conversely, `ifnull(x, 0)` and `coalesce(x, 0)` are one key.
     """
-    return derived_name(node, parsed, lambda column: repr(identity(column, scope)))
+    return derived_name(node, scope.names.parsed, lambda column: repr(identity(column, scope)))
 
 
 def _symbols(root: exp.Expr, scope: SelectScope) -> Iterator[Hashable]:

@@ -195,6 +195,8 @@ def test_explain_suggests_the_condition() -> None:
         ("m, count(*) FROM (SELECT day(ts) m, ts FROM sales) GROUP BY ALL HAVING day(ts) = 1", ""),
         ("month(ts)::INT AS m, count(*) FROM sales GROUP BY ALL HAVING month(ts)::INT4 = 1", ""),
         ("month(ts) AS m, count(*) FROM sales GROUP BY ALL HAVING month(ts) = 1", "r"),
+        ("month(ts) AS m, count(*) FROM sales GROUP BY ALL HAVING MONTH( sales.ts ) = 1", "r"),
+        ("day(ts) AS d, count(*) FROM sales GROUP BY ALL HAVING dayofmonth(ts) = 1", ""),
         ("product, count(*) FROM sales GROUP BY ALL HAVING product > 2", "r"),
         ("m, count(*) FROM (SELECT month(ts) AS m FROM sales) GROUP BY ALL HAVING m > 1", "r"),
         ("month(ts) AS m, count(*) FROM sales GROUP BY ALL HAVING m = 1 AND sum(price) > 0", "r"),
