@@ -8,7 +8,7 @@ not reject a correct one.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -21,7 +21,7 @@ from accel_dask.sql.compose import Sql, listed
 from accel_dask.sql.functions.table import FUNCTIONS, names_where
 from accel_dask.sql.nodes import bare, count_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import Edit, ParsedQuery, called
+from accel_dask.sql.tree import Edit, called
 
 _OVER_ROWS: Final = names_where(lambda row: row.is_aggregate or row.is_window)
 """The functions that combine several rows."""
@@ -59,17 +59,19 @@ class _Statement(NamedTuple):
     """The expression of each result column. The list is empty if the expressions are unknown."""
 
 
-def expectation_of(bound: Names, names: list[str]) -> Expectation | None:
+def expectation_of(
+    bound: Names, names: list[str], without_ties: Container[int] = ()
+) -> Expectation | None:
     """Return which parts of a statement's result can be verified.
 
     Return None if two correct runs of the statement could return different rows. `names` are the
-    column names of its result.
+    column names of its result. `without_ties` has the IDs of the row choices that are assumed to
+    have no ties; see `tie_queries`.
     """
     parsed, tree = bound.parsed, bound.parsed.tree
-    calls = [
-        node for node in tree.walk() if isinstance(node, exp.Func) and called(node) in _OVER_ROWS
-    ]
-    if _has_open_construct(parsed):
+    nodes = [node for node in tree.walk() if id(node) not in without_ties]
+    calls = [node for node in nodes if isinstance(node, exp.Func) and called(node) in _OVER_ROWS]
+    if any(_is_open_construct(node, tree) for node in nodes):
         return None
     statement = _Statement(tree, _items(tree, len(names)))
     open_items = _open_items(statement, [call for call in calls if not _is_exact(call, bound)])
@@ -95,17 +97,16 @@ def expectation_of(bound: Names, names: list[str]) -> Expectation | None:
     )
 
 
-def _has_open_construct(parsed: ParsedQuery) -> bool:
-    """Return whether the statement uses a construct that makes its rows unpredictable."""
-    return any(
+def _is_open_construct(node: exp.Expr, tree: exp.Expr) -> bool:
+    """Return whether `node` makes the rows of the statement `tree` unpredictable."""
+    return bool(
         isinstance(node, exp.Collate | exp.Summarize)
         or (isinstance(node, exp.Join) and node.method in {"ASOF", "POSITIONAL"})
         or (isinstance(node, exp.Identifier) and folded(node.name) == "rowid")
-        or (_omits_rows(node) and node.parent is not parsed.tree)
+        or (_omits_rows(node) and node.parent is not tree)
         or (isinstance(node, exp.Distinct) and node.args.get("on"))
         or (isinstance(node, exp.Array) and node.find(exp.Query))
         or (isinstance(node, exp.WindowSpec) and folded(node.text("kind")) == "rows")
-        for node in parsed.tree.walk()
     )
 
 

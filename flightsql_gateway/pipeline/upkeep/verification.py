@@ -38,7 +38,8 @@ from flightsql_gateway.pipeline.upkeep.background import (
     outcome_of,
 )
 from flightsql_gateway.pipeline.upkeep.comparison import difference
-from flightsql_gateway.pipeline.upkeep.expectations import expectation_of
+from flightsql_gateway.pipeline.upkeep.expectations import Expectation, expectation_of
+from flightsql_gateway.pipeline.upkeep.ties import tie_queries
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
@@ -225,7 +226,21 @@ class Verifier:
         parsed = self._queries.planner.statement(query, self._closing.is_set)
         routes = {folded(route.dataset_id.name): route for route in plan.routes}
         names = bound(parsed, [routes[folded(one.table)] for one in parsed.tables])
-        expected = expectation_of(names, found.column_names)
+        ties = tie_queries(names)
+        how = self._compare(query, found, expectation_of(names, found.column_names, ties), table)
+        # Finding ties costs more than the statement, so it is done only to explain a difference.
+        if how and any(self._has_rows(query, sql, table) for sql in {*ties.values()}):
+            return self._compare(query, found, expectation_of(names, found.column_names), table)
+        return how
+
+    def _has_rows(self, query: Query, sql: str, table: RoutingTable) -> bool:
+        query = structs.replace(query, sql=sql, options=_FROM_ROWS)
+        return len(self._rows(query, self._plan(query, table, _FROM_ROWS), table)) > 0
+
+    def _compare(
+        self, query: Query, found: pa.Table, expected: Expectation | None, table: RoutingTable
+    ) -> str | None:
+        """Compare `found` with the result of the reference query; see `_difference`."""
         if expected is None:
             return None
         query = structs.replace(query, sql=expected.sql, options=_FROM_ROWS)

@@ -15,6 +15,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from flightsql_gateway.pipeline.upkeep.comparison import difference
 from flightsql_gateway.pipeline.upkeep.expectations import expectation_of
+from flightsql_gateway.pipeline.upkeep.ties import tie_queries
 
 Engines = list[duckdb.DuckDBPyConnection]
 
@@ -63,6 +64,15 @@ DETERMINED = {
     "SELECT g, sum(sum(amount)) OVER (ORDER BY g) FROM t GROUP BY g": (0,),
     "SELECT g, count(*) FROM t GROUP BY g ORDER BY sum(amount) LIMIT 2": (),
     "SELECT max(s) FROM (SELECT sum(price) AS s FROM t GROUP BY k HAVING sum(n) > 1)": (0,),
+    # Within one value of k, there are no ties in i // 7.
+    "SELECT k, arg_max(g, i // 7), first(n ORDER BY i // 7) FROM t GROUP BY ALL": (0, 1, 2),
+    "SELECT k AS key, min_by(g, i), list(n ORDER BY i)[1], max(i) i FROM t GROUP BY 1": (1, 2),
+    "SELECT k, last(g ORDER BY i // 7) FROM t GROUP BY ROLLUP (k) ORDER BY 1": (0,),
+    "SELECT DISTINCT ON (1) k, i // 7 AS w, g FROM t ORDER BY k, w DESC": (0, 1, 2),
+    "SELECT g FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY i // 7) = 1": (0,),
+    "SELECT max(n) FROM (SELECT *, row_number() OVER (ORDER BY i) r FROM t) WHERE r = 9": (0,),
+    "SELECT DISTINCT ON (k) i FROM t WHERE i < 7": (0,),
+    "SELECT g, row_number() OVER (ORDER BY count(*)) FROM t GROUP BY g": (0,),
 }
 OPEN = (
     "SELECT g FROM t GROUP BY g HAVING sum(amount) > 0",
@@ -73,6 +83,13 @@ OPEN = (
     "SELECT count(*) FROM (SELECT sum(k / 3) AS s FROM t) WHERE s = 700",
     "SELECT sum(i) FROM (SELECT i FROM t ORDER BY k LIMIT 5)",
     "SELECT DISTINCT ON (k) i FROM t",
+    "SELECT DISTINCT ON (k) n AS i, f FROM t ORDER BY k, i",
+    "SELECT DISTINCT ON (k) * REPLACE (n AS i) FROM t ORDER BY k, i",
+    "SELECT DISTINCT ON (i) i, unnest([k, n]) FROM t",
+    "SELECT DISTINCT ON (a.i) b.i FROM t a JOIN t b USING (k)",
+    "WITH t AS (SELECT k AS i, f FROM t) SELECT DISTINCT ON (i) f FROM t",
+    "SELECT (SELECT arg_max(b.f, b.n) FROM t b WHERE b.k = a.k) FROM t a",
+    "SELECT i FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY span, odd) = 1",
     "SELECT i FROM t QUALIFY row_number() OVER (PARTITION BY k) = 1",
     "SELECT i, sum(n) OVER (ORDER BY k ROWS 1 PRECEDING) FROM t",
     "SELECT letter COLLATE nocase FROM t GROUP BY 1",
@@ -100,7 +117,10 @@ def compare(sql: str, found: pa.Table, engine: duckdb.DuckDBPyConnection) -> str
     parsed = parse_definition(sql, TenantId("acme"))
     columns = [Column(name=row[0], type=row[1]) for row in engine.sql("DESCRIBE t").fetchall()]
     table = dataset_relation(DatasetId(TenantId("acme"), "t"), tuple(columns))
-    expected = expectation_of(names_of(parsed, [table] * len(parsed.tables)), found.column_names)
+    names = names_of(parsed, [table] * len(parsed.tables))
+    ties = tie_queries(names)
+    has_ties = any(engine.sql(query).fetchall() for query in ties.values())
+    expected = expectation_of(names, found.column_names, () if has_ties else ties)
     return expected and difference(found, engine.sql(expected.sql).to_arrow_table(), expected)
 
 

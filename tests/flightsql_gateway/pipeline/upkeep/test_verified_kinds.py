@@ -1,9 +1,10 @@
-"""Verification compares every column of each kind of rollup query, except for first rows."""
+"""Verification compares every column of each kind of rollup query."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from datetime import datetime, timedelta
 from itertools import product
 from unittest.mock import patch
 
@@ -21,7 +22,6 @@ from flightsql_gateway.pipeline.upkeep.comparison import difference
 pytestmark = pytest.mark.without("verification", because="The test takes the samples itself.")
 
 QUERIES = {kind: sql.format(when="ts >= '2020-01-01'") for kind, sql in KINDS.items()}
-LATEST_ROW = QUERIES.pop("latest row")
 QUERIES["calendar"] = BY_CALENDAR.format(when="period = 1")
 
 
@@ -35,6 +35,13 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AccessSite]:
         made.role("clerk", *GRANTS.values())
         made.user("clerk", "clerk")
         yield made
+
+
+def with_wrong_value(table: pa.Table, index: int) -> pa.Table:
+    field, (first, *rest) = table.field(index), table[index].to_pylist()
+    step = timedelta(seconds=1) if isinstance(first, datetime) else 1
+    wrong = "wrong" if pa.types.is_string(field.type) else first + step
+    return table.set_column(index, field, pa.array([wrong, *rest], field.type))
 
 
 @pytest.mark.parametrize(
@@ -52,15 +59,24 @@ def test_every_column_is_compared(site: AccessSite, kind: str, user: str) -> Non
     found, reference, expected = compare.call_args.args
     assert len(found) == len(served)
     for index, field in enumerate(found.schema):
-        first, *rest = found[index].to_pylist()
-        changed = "wrong" if pa.types.is_string(field.type) else first + 1
-        wrong = found.set_column(index, field, pa.array([changed, *rest], field.type))
-        assert difference(wrong, reference, expected), field.name
+        assert difference(with_wrong_value(found, index), reference, expected), field.name
 
 
-def test_latest_row_is_skipped_because_a_tie_would_raise_a_false_alarm(site: AccessSite) -> None:
-    verifier = site.app.pipeline.verifier
-    site.table(ADMIN, LATEST_ROW)
-    rollups, query = verifier._tenants[TENANT].rollup_queries.popitem()
-    assert [name for _, name in rollups] == [ROLLUP_OF["latest row"]]
-    assert verifier.verify_rollups(query) == verification.SKIPPED
+@pytest.mark.parametrize(
+    ("sql", "outcome"),
+    [
+        ("SELECT DISTINCT ON (channel) price FROM sales ORDER BY channel, ts", "mismatch"),
+        ("SELECT DISTINCT ON (channel) price FROM sales ORDER BY channel, quantity", "skipped"),
+        ("SELECT arg_max(price, ts), count(*) FROM sales", "mismatch"),
+        ("SELECT arg_max(price, quantity), count(*) FROM sales", "match"),
+        ("SELECT count(*), arg_max(price, quantity) FROM sales", "mismatch"),
+    ],
+)
+def test_other_first_row_is_a_mismatch_only_without_ties(
+    site: AccessSite, sql: str, outcome: str
+) -> None:
+    verifier, table = site.app.pipeline.verifier, site.app.pipeline.routing.current()
+    with patch.object(verifier, "note") as note:
+        wrong = with_wrong_value(site.table(ADMIN, sql), 0)
+    query, plan = note.call_args.args
+    assert verification._outcome(verifier._difference(query, wrong, plan, table)) == outcome
