@@ -647,10 +647,15 @@ class NotResident(RoutingError):
 
 
 class StaleEpoch(RoutingError):
-    """The gateway sent a query for an epoch that the executor does not serve."""
+    """An epoch was replaced while a query was being planned or sent to an executor."""
 
-    advice = "No action is needed. The gateway retries with its latest routing table."
+    advice = "Run the query again. In most cases, the gateway retries without reporting this error."
     retryable = True
+
+    @classmethod
+    def of_columns(cls, table: str = "a table") -> Self:
+        """Return the error for a statement that was compiled for the earlier columns of `table`."""
+        return cls(f"The columns of {table} have just changed. Run the query again.")
 
 
 class EpochRetired(RoutingError):

@@ -59,7 +59,7 @@ _COLUMN_BYTES: Final = 512
 
 
 class _Tables(NamedTuple):
-    """What one schema shows of the tables that a statement names."""
+    """The tables that a statement references, as they are visible to the user."""
 
     relations: tuple[Relation, ...]
     parameter_count: int
@@ -537,7 +537,7 @@ def _check_unchanged(
         if route.columns != before and (
             _signature(route.columns, lists_labels) != _signature(before, lists_labels)
         ):
-            raise StaleEpoch("The columns of a table have just changed. Run the query again.")
+            raise StaleEpoch.of_columns()
     if verify is not None:
         verify([relation.route for relation in relations])
 

@@ -17,6 +17,7 @@ from access_site import ADMIN, FAILURES, PROTOCOLS, AccessSite, access_site, tok
 from adbc_driver_flightsql import dbapi
 from adbc_driver_manager import Error as AdbcError
 from executor_builders import TENANT
+from planning_gateway import request_of
 
 from accel_dask.client import connect
 from accel_dask.errors import (
@@ -32,6 +33,7 @@ from accel_dask.errors import (
 from accel_dask.model.access.roles import Grant, Mask
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.rollup import parse_rollup
+from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
 from accel_dask.query_planner.rollup.suggestions import requirements_of
 from flightsql_gateway.observability.workload import WorkloadSampler
@@ -711,6 +713,23 @@ def test_column_added_after_authorization_is_not_read(
     monkeypatch.setattr(Pipeline, "authorize", publishing)
     with pytest.raises(StaleEpoch):
         site.table(user, "SELECT COLUMNS('id|added')::INTEGER FROM growing")
+
+
+@pytest.mark.parametrize("dialect", ["postgres", "mysql"])
+def test_type_that_changes_after_translation_is_a_retryable_error(
+    site: AccessSite, dialect: str
+) -> None:
+    pipeline, table = site.app.pipeline, f"retyped_{dialect}"
+    site.serve(table, [pa.table({"x": [7]})])
+    site.switch()
+    user = Principal(user=ADMIN, tenant=TENANT, roles=("admin",))
+    request = request_of(f"SELECT x / 2 FROM {table}", dialect, user)
+    query, _ = pipeline.translate(request, lambda: False)
+    site.serve(table, [pa.table({"x": [7.0]})])
+    site.switch()
+    with pytest.raises(StaleEpoch, match=table):
+        pipeline.run(query, lambda: False)
+    pipeline.run(request, lambda: False).close()
 
 
 def test_view_that_resembles_a_catalog_query_is_described_as_a_view(site: AccessSite) -> None:

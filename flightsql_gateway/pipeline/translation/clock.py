@@ -52,8 +52,8 @@ def utc_now() -> dt.datetime:
 class Clock:
     """The clock of one tenant's statements. Thread-safe.
 
-    A statement can take any time between its arrival and its execution. Statements that have
-    arrived together therefore get the same time, so that they can share a scan or a result.
+    A statement's current time can be any instant between its arrival and its execution. Statements
+    that arrive together therefore get the same time, so that they can share a scan or a result.
     """
 
     def __init__(self, now: Callable[[], dt.datetime]) -> None:
@@ -288,7 +288,7 @@ def _check(
     routes: Sequence[DatasetRoute],
 ) -> None:
     if any(assumed.get(dataset, types) != types for dataset, types in _types(routes).items()):
-        raise StaleEpoch("The columns of a table have just changed. Run the query again.")
+        raise StaleEpoch.of_columns()
     if verify is not None:
         verify(routes)
 

@@ -226,9 +226,7 @@ class Tables:
         for route in routes:
             before = self._read.get(route.dataset_id, route)
             if route.table == before.table and route.columns != before.columns:
-                raise StaleEpoch(
-                    f"The columns of {route.dataset_id} have just changed. Run the query again."
-                )
+                raise StaleEpoch.of_columns(route.dataset_id.name)
 
 
 @lru_cache(maxsize=256)

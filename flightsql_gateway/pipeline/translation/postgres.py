@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 from msgspec import structs
 
-from accel_dask.errors import EpochRetired, UnknownTable
+from accel_dask.errors import StaleEpoch, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute
@@ -107,12 +107,12 @@ def _check_unchanged(
     assumed: Mapping[str, Sequence[Column]],
     routes: Sequence[DatasetRoute],
 ) -> None:
-    """Raise EpochRetired if a dataset's columns have changed since the translation."""
+    """Raise StaleEpoch if a dataset's columns have changed since the translation."""
     planned = {route.dataset_id.name: route.columns for route in routes}
     for name, columns in assumed.items():
         current = planned.get(name) or _columns_of(context, name)
         if current is not columns and _signature(current) != _signature(columns):
-            raise EpochRetired(f"The columns of {name} have just changed. Run the query again.")
+            raise StaleEpoch.of_columns(name)
 
 
 def _signature(columns: Sequence[Column]) -> list[tuple[str, str]]:

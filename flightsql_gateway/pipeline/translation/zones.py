@@ -84,7 +84,7 @@ def with_zone(
         if [(c.name, c.type) for c in _columns(names, context)] != [
             (c.name, c.type) for c in columns
         ]:
-            raise StaleEpoch("The columns of a table have just changed. Run the query again.")
+            raise StaleEpoch.of_columns()
 
     return query.with_statement(statement, source, verify=verify)
 
