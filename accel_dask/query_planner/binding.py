@@ -103,7 +103,7 @@ class StatisticsParameters(NamedTuple):
 def with_statistics(
     names: Names, context: PlanContext
 ) -> tuple[Names, StatisticsParameters] | None:
-    """Apply `min_max_edits` to a statement, if a condition gains."""
+    """Apply `min_max_edits`. Return None unless a condition then compares with a constant."""
     if len(names.scans) < 2 or not names.bindings.is_complete:
         return None
     values = names.parsed.assumptions.with_derived(names.parsed.assumptions.examples)

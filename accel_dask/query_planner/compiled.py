@@ -239,8 +239,8 @@ class CompiledQuery:
     ) -> QueryPlan:
         """Return the plan of `sql`, one of the statements that this compilation serves.
 
-        `routes` is the result of the method `routes`. The first run that meets a rollup has more to
-        compile, which it does inside `compile_lock`.
+        `routes` is the result of the method `routes`. A rollup is matched on its first use, while
+        `compile_lock` is held.
 
         Raises:
             QueryError: If the statement exceeds a limit or cannot be distributed.

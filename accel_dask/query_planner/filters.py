@@ -32,7 +32,7 @@ from accel_dask.sql.types import Kind, Type
 
 _MAX_CONJUNCTS: Final = 16
 _KINDS: Final = frozenset([Kind.BOOLEAN, Kind.INTEGER, Kind.DECIMAL, Kind.FLOAT, Kind.TEXT])
-"""Time is missing, because a rollup is matched with the tile's period and its buckets together."""
+"""Dates and times are excluded, because rollup matching needs their conditions in the tile."""
 
 
 class Filter(NamedTuple):
@@ -98,7 +98,7 @@ class Arguments(NamedTuple):
     text: str
     """The whole statement, without comments."""
     values: Values
-    """The values of the compiled statement's literals. Those that stand for filters are true."""
+    """The values of the compiled statement's literals. A filter's placeholder has the value 1."""
     filters: Sequence[tuple[Place, Filter, Values]] = ()
     """Each filter, with the values of its own literals."""
 

@@ -178,7 +178,7 @@ def _inputs(context: PlanContext) -> Hashable:
 def _entry(
     fingerprint: Fingerprint, context: PlanContext, cache: StatementCache
 ) -> tuple[CompiledQuery | None, Hashable]:
-    """Return the compilation whose assumptions hold, and the inputs under which it belongs."""
+    """Return the compilation whose assumptions hold, or None, and its key in the cache."""
     inputs = _inputs(context)
     while (query := cache.get(CompiledQuery, inputs, fingerprint)) and (
         difference := query.assumptions.violated_by(fingerprint.literals)

@@ -246,7 +246,7 @@ class Pipeline:
         self.step_rates.admit(principal, self.routing.current())
 
     def authorize(self, query: Query, is_cancelled: Callable[[], bool]) -> Query:
-        """Return `query` with its views expanded, its user's grants applied and the clock read.
+        """Expand views, apply the user's grants, and replace calls such as `now()` with constants.
 
         Raises:
             AccelError: See `AuthorizationStage.authorize`.

@@ -62,8 +62,8 @@ def _without_limits(context: PlanContext) -> PlanContext:
 def no_catalog_plan() -> UnsupportedQuery:
     """Return the error for a request for the plan of a catalog query."""
     return UnsupportedQuery(
-        "A query of the catalog, such as information_schema, has no query plan. Run the query "
-        "instead of requesting its plan."
+        "A query on a system catalog, such as information_schema, has no query plan. Run the "
+        "query instead of requesting its plan."
     )
 
 

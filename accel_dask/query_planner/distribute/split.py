@@ -129,7 +129,7 @@ class Printer:
             self._rejection = str(error)
             raise RewriteRejected(self._rejection) from error
         if len(names.parsed.series) != len(self._names.parsed.series):
-            raise RewriteRejected("it repeats a series")
+            raise RewriteRejected("it would copy a call of generate_series() or range()")
         return names
 
 
@@ -152,7 +152,7 @@ def _edited(
 
 
 def distributable(names: Names, context: PlanContext) -> Names:
-    """Return an equivalent statement with the same tables, of which more can be distributed."""
+    """Return an equivalent statement in which more operations can run on each executor."""
     routes = [scan.route for scan in names.scans.values()]
     for edits_of in (alias_edits, summary_edits):
         if edits := [*edits_of(names)]:

@@ -35,7 +35,7 @@ class Transfers(Protocol):
         """Return the name of the table that has the result of a `Computed` query."""
 
     def is_large(self, table: int) -> bool:
-        """Return whether other executors have so many rows of a scan that a round can pay."""
+        """Return whether other executors have enough rows of a scan to justify another round."""
 
 
 class Run(Struct, frozen=True):

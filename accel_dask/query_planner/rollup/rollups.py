@@ -130,7 +130,7 @@ class RollupChooser:
         context: PlanContext,
         compile_lock: LockProvider,
     ) -> tuple[dict[int, Choice], dict[int, Miss]]:
-        """Return the rollup to read by the index of each scan that has one, and why others do not.
+        """Return the chosen rollups and the reasons for choosing none, both by the scan's index.
 
         A rollup has one file per shard. It is used only if the files for all required shards are in
         memory on executors outside `context.avoid`. The shards themselves need not be in memory.

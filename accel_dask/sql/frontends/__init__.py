@@ -1,1 +1,1 @@
-"""Translates PostgreSQL's and MySQL's SQL, types and system catalogs for DuckDB."""
+"""The parser for DuckDB's SQL, and the translators from PostgreSQL's and MySQL's SQL."""

@@ -418,7 +418,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
     def _with_pieces(
         self, example: _Translation, pieces: list[str], request: _Request
     ) -> _Translation:
-        """Return `example` with other SQL. Only if its parts are needed do the rules run."""
+        """Return `example` with other SQL. Translation is deferred until its parts are needed."""
         start, *others = pieces
         clauses = [a._replace(following=b) for a, b in zip(example.clauses, others, strict=True)]
         sql = start + "".join([one.marker + one.following for one in clauses])

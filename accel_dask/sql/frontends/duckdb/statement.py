@@ -83,7 +83,7 @@ class Statement:
         return parsed
 
     def unshared(self, tenant: TenantId, quota: Quota) -> ParsedQuery:
-        """Return a tree like that of `parsed`, which the caller may turn into another one.
+        """Return a tree like that of `parsed`, which the caller may modify.
 
         Raises:
             QueryError: If the gate rejects the statement.
