@@ -71,6 +71,21 @@ def test_sort_key_of_an_array_reads_only_visible_values(
         assert gateway.world.relation(plan).fetchall() == [([0, 1, 2, 3],)]
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT unnest({'a': id}) FROM staff ORDER BY id // 4 LIMIT 4",
+        "SELECT unnest({'a': id}) FROM staff ORDER BY id // 4 OFFSET 1",
+        "SELECT DISTINCT unnest({'a': id}) FROM (SELECT id FROM staff) ORDER BY id // 4 LIMIT 1",
+        "SELECT DISTINCT ON (id // 4) unnest({'a': id}) FROM staff ORDER BY id // 4 LIMIT 4",
+        "FROM (SELECT unnest({'a': id}) FROM staff ORDER BY id // 4 LIMIT 2)",
+    ],
+)
+def test_ties_are_not_broken_by_hidden_values(twins: list[PlanningGateway], sql: str) -> None:
+    one, other = (twin.world.relation(twin.plan(sql, user=USER)).fetchall() for twin in twins)
+    assert one == other
+
+
 @pytest.mark.parametrize("name", ["salary", "other"])
 def test_sort_key_of_a_union_in_an_array_finds_no_hidden_column(name: str) -> None:
     access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=(GRANTS["hidden"],))], ())

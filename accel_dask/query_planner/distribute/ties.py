@@ -139,6 +139,7 @@ def _may_have_more(query: exp.Expr, names: Names) -> bool:
     """Return whether `*` must be appended to ORDER BY to break ties.
 
     This is needed for a query without aggregation whose result columns are unknown to the planner.
+    It is not allowed after a view or grant was merged, because `*` would include hidden columns.
     """
     if not isinstance(query, exp.Select) or not _is_top_n(query) or _is_by_all(query):
         return False
@@ -148,7 +149,7 @@ def _may_have_more(query: exp.Expr, names: Names) -> bool:
         or any(any(calls_in(item)) for item in query.expressions)
     )
     has_unknown = is_of_rows and not names.columns_of(query).are_all
-    return has_unknown and not aggregates_in_subquery(query, names)
+    return has_unknown and not names.has_definitions and not aggregates_in_subquery(query, names)
 
 
 def _is_top_n(query: exp.Expr) -> bool:
