@@ -24,13 +24,15 @@ def relation_of(
     shards: Sequence[ShardId],
     columns: Sequence[Column] | None = None,
     implied: ImpliedRange | None = None,
+    *,
+    hides_others: bool = False,
 ) -> str:
     """Return the SQL for a FROM item that contains the rows of all `shards` within `implied`.
 
     Pass `columns` to select only those columns. DuckDB otherwise spends time resolving every column
-    of every shard.
+    of every shard. A single shard keeps its other columns, unless `hides_others` is set.
     """
-    if len(shards) == 1 and implied is None:
+    if len(shards) == 1 and implied is None and not hides_others:
         return shard_relation(shards[0], route.table)
     if not shards:
         return f"({_no_rows(columns or route.columns)})"
@@ -60,7 +62,11 @@ def _sql_names(route: DatasetRoute) -> tuple[dict[str, str], dict[ShardId, str]]
 
 
 def scan_relation(
-    scan: Scan, shards: Sequence[ShardId], columns: Sequence[Column] | None = None
+    scan: Scan,
+    shards: Sequence[ShardId],
+    columns: Sequence[Column] | None = None,
+    *,
+    hides_others: bool = False,
 ) -> str:
     """Return the SQL for a FROM item that reads `scan`, restricted to `shards`.
 
@@ -70,7 +76,7 @@ def scan_relation(
     """
     route, edges = scan.route, scan.edges
     if edges is None:
-        return relation_of(route, shards, columns, scan.implied)
+        return relation_of(route, shards, columns, scan.implied, hides_others=hides_others)
     names = {column.name: quoted(column.name) for column in columns or route.columns}
     stored = ", ".join(names.values())
     # The rows of an edge are not grouped, because the outer query aggregates them anyway. Their

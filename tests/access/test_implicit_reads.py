@@ -86,6 +86,12 @@ def test_ties_are_not_broken_by_hidden_values(twins: list[PlanningGateway], sql:
     assert one == other
 
 
+def test_column_that_nothing_names_is_not_in_scope(twins: list[PlanningGateway]) -> None:
+    """This limits the effect of any implicit read that the other tests have missed."""
+    (fragment,) = twins[0].plan("SELECT 4711 FROM staff WHERE id = 1", user=USER).fragments
+    assert twins[0].world.sharded.sql(fragment.sql.replace("4711", "*", 1)).columns == ["id"]
+
+
 @pytest.mark.parametrize("name", ["salary", "other"])
 def test_sort_key_of_a_union_in_an_array_finds_no_hidden_column(name: str) -> None:
     access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=(GRANTS["hidden"],))], ())

@@ -179,7 +179,7 @@ class _Splitter:
         self._evaluated: set[int] = set()
         """The node IDs of the tables and CTEs that the coordinator evaluates outside any block."""
         self._columns = UsedColumns(names)
-        self._placeholders = Placeholders(names.scans.values())
+        self._placeholders = Placeholders(names)
         self._conditions = Conditions(text, names, self._everywhere, self._placeholders)
         self._gather_reasons: dict[int, str] = {}
         """Maps a table's node ID to the reason why its rows must be sent to the coordinator."""

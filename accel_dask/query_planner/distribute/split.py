@@ -171,7 +171,7 @@ def _local_template(
 ) -> Template:
     """Compile the SQL for an executor that has all shards."""
     parsed, columns = names.parsed, UsedColumns(names)
-    placeholders = Placeholders(names.scans.values())
+    placeholders = Placeholders(names)
     tables = [
         table_edit(scan.reference, placeholders.table(scan, rollups.get(n) or columns.of(scan)))
         for n, scan in enumerate(names.scans.values())

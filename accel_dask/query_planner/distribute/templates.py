@@ -15,6 +15,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.query_planner.physical import joined_reads, scan_relation, tokens_of
 from accel_dask.sql.bind.scans import Scan
+from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Values
 
@@ -87,8 +88,9 @@ class Template(NamedTuple):
 class Placeholders:
     """Creates the placeholders of one statement, and the templates that contain them."""
 
-    def __init__(self, scans: Iterable[Scan]) -> None:
-        self._indexes = {id(scan): index for index, scan in enumerate(scans)}
+    def __init__(self, names: Names) -> None:
+        self._indexes = {id(scan): index for index, scan in enumerate(names.scans.values())}
+        self._hides_others = names.has_definitions
         self._writers: dict[int, Callable[[Run], str]] = {}
         self._tables: dict[int, int] = {}
         """Maps the number of each placeholder for a table to the index of its scan."""
@@ -104,9 +106,13 @@ class Placeholders:
         return marker(number)
 
     def table(self, scan: Scan, columns: Sequence[Column] | None = None) -> str:
-        """Return a placeholder for a FROM item with at least the given columns of `scan`."""
+        """Return a placeholder for a FROM item with at least the given columns of `scan`.
+
+        If a view or grant was applied, the other columns might be hidden. The item then omits them,
+        so that no construct can read them without naming them.
+        """
         index = self._tables[_FIRST + len(self._writers)] = self.index(scan)
-        return self.add(partial(_table, index, columns))
+        return self.add(partial(_table, index, columns, self._hides_others))
 
     def no_rows(self, scan: Scan, columns: Sequence[Column]) -> str:
         """Return a placeholder for a FROM item that has the given columns of `scan` but no rows."""
@@ -142,6 +148,6 @@ class Placeholders:
         )
 
 
-def _table(index: int, columns: Sequence[Column] | None, run: Run) -> str:
+def _table(index: int, columns: Sequence[Column] | None, hides_others: bool, run: Run) -> str:
     columns = columns and run.columns(index, columns)
-    return scan_relation(run.scans[index], run.shards[index], columns)
+    return scan_relation(run.scans[index], run.shards[index], columns, hides_others=hides_others)

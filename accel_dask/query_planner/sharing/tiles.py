@@ -250,7 +250,7 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
     end = span_of(where, text)[1] if (where := select.args.get("where")) else from_end
     _check(select, names, start, end)
 
-    placeholders, used = Placeholders(names.scans.values()), UsedColumns(names)
+    placeholders, used = Placeholders(names), UsedColumns(names)
     columns = [(scan, used.of(scan)) for scan in names.scans.values()]
     physical = SplicedText(parsed, text.edits)
     physical.edits.extend(table_edit(s.reference, placeholders.table(s, own)) for s, own in columns)
