@@ -319,13 +319,16 @@ class Inverter:
         sign, operator = -1 if isinstance(node, exp.Sub) else 1, type(node)
 
         def inverse(threshold: Fraction, values: Values) -> Fraction:
-            constant = amount(other(values))
+            constant = amount(value := other(values))
             if kind == DOUBLE:
                 threshold = _before_double(threshold)
             elif kind == INTEGER and inner in TIMES:
                 threshold *= DAY_MICROSECONDS
             if is_sum:
                 threshold = constant - threshold if is_decreasing else threshold - sign * constant
+                # Before 1970, DuckDB can round a difference of TIMESTAMPTZ values up to a day.
+                is_zoned = kind == INTERVAL and TIMESTAMPTZ in (inner, value and value.kind)
+                _provided(not is_zoned or min(constant, threshold) >= DAY_MICROSECONDS, threshold)
             elif not 1 / _MAX_FACTOR <= constant <= _MAX_FACTOR:
                 raise ValueError
             elif operator is exp.Mul:

@@ -304,3 +304,17 @@ def test_expression_that_is_a_dimension_keeps_its_rollup() -> None:
     with planning_gateway(1, {"requests": [f"days: {days}; count(*)"]}) as gateway:
         (used,) = gateway.plan(f"SELECT count(*) AS n FROM requests WHERE {days} = 18").datasets
     assert used.rollup == "days"
+
+
+@pytest.mark.parametrize("year", [1965, 2024])
+@pytest.mark.parametrize("difference", ["at_zone - {}", "{} - at_zone", "at_local - {}"])
+def test_days_of_a_difference_agree_just_before_a_whole_day(year: int, difference: str) -> None:
+    """Before 1970, DuckDB 2.0.1 returns `1 day -00:00:00.0005` for such TIMESTAMPTZ values."""
+    start = f"TIMESTAMPTZ '{year}-06-01'"
+    rows = f"""
+        SELECT {start} + to_days(days) + to_microseconds(rest) AS at_zone,
+            at_zone::TIMESTAMP AS at_local
+        FROM (VALUES (-1), (0), (1)) a(days), (VALUES (-500), (0), (500)) b(rest)"""
+    sql = f"SELECT count(*) FROM t WHERE date_part('day', {difference.format(start)}) = 0"
+    with planning_gateway(1, {}, tables={"t": (rows, "0")}) as gateway:
+        assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
