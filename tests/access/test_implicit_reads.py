@@ -92,6 +92,14 @@ def test_column_that_nothing_names_is_not_in_scope(twins: list[PlanningGateway])
     assert twins[0].world.sharded.sql(fragment.sql.replace("4711", "*", 1)).columns == ["id"]
 
 
+@pytest.mark.parametrize("sample", ["TABLESAMPLE 1%", "USING SAMPLE 1% (system)"])
+def test_sample_beside_a_view_still_skips_rows_in_the_scan(sample: str) -> None:
+    access = TenantAccess.of([], [SqlView(tenant=ACME, name="one", sql="SELECT 1 AS n FROM t")])
+    with planning_gateway(1, {}, access, tables={"t": ("FROM range(9) t(id)", "0")}) as gateway:
+        plan = gateway.plan(f"SELECT id, (SELECT max(n) FROM one) FROM t {sample}")
+        assert "streaming sample" not in gateway.world.relation(plan).explain().lower()
+
+
 @pytest.mark.parametrize("name", ["salary", "other"])
 def test_sort_key_of_a_union_in_an_array_finds_no_hidden_column(name: str) -> None:
     access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=(GRANTS["hidden"],))], ())

@@ -16,6 +16,7 @@ from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.query_planner.physical import joined_reads, scan_relation, tokens_of
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.nodes import own_select
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Values
 
@@ -90,7 +91,7 @@ class Placeholders:
 
     def __init__(self, names: Names) -> None:
         self._indexes = {id(scan): index for index, scan in enumerate(names.scans.values())}
-        self._hides_others = names.has_definitions
+        self._has_definitions = names.has_definitions
         self._writers: dict[int, Callable[[Run], str]] = {}
         self._tables: dict[int, int] = {}
         """Maps the number of each placeholder for a table to the index of its scan."""
@@ -112,7 +113,10 @@ class Placeholders:
         so that no construct can read them without naming them.
         """
         index = self._tables[_FIRST + len(self._writers)] = self.index(scan)
-        return self.add(partial(_table, index, columns, self._hides_others))
+        # Nothing is merged into a SELECT with a sample, which is faster on the shard itself.
+        select = own_select(scan.reference.node)
+        may_be_merged = select is not None and not select.args.get("sample")
+        return self.add(partial(_table, index, columns, self._has_definitions and may_be_merged))
 
     def no_rows(self, scan: Scan, columns: Sequence[Column]) -> str:
         """Return a placeholder for a FROM item that has the given columns of `scan` but no rows."""
