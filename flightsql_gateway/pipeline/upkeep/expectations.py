@@ -8,13 +8,14 @@ not reject a correct one.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.model.names import folded
+from accel_dask.sql.bind.result_columns import ordered_by
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import plain_arguments, returns_rows, row_of
 from accel_dask.sql.compose import Sql, listed
@@ -57,6 +58,8 @@ class _Statement(NamedTuple):
     tree: exp.Expr
     items: list[exp.Expr]
     """The expression of each result column. The list is empty if the expressions are unknown."""
+    order_names: Sequence[str]
+    """The names by which ORDER BY can refer to the result columns. Empty if they are unknown."""
 
 
 def expectation_of(
@@ -73,7 +76,8 @@ def expectation_of(
     calls = [node for node in nodes if isinstance(node, exp.Func) and called(node) in _OVER_ROWS]
     if any(_is_open_construct(node, tree) for node in nodes):
         return None
-    statement = _Statement(tree, _items(tree, len(names)))
+    result = bound.columns_of(tree)
+    statement = _Statement(tree, _items(tree, len(names)), result.order_names * result.are_all)
     open_items = _open_items(statement, [call for call in calls if not _is_exact(call, bound)])
     if open_items is None:
         return None
@@ -144,7 +148,7 @@ def _open_items(statement: _Statement, open_calls: list[exp.Expr]) -> set[int] |
     These calls have unspecified values. Return None if they also affect which rows the statement
     returns.
     """
-    tree, items = statement
+    tree, items, _ = statement
     indexes = {id(item): index for index, item in enumerate(items)}
     found: set[int] = set()
     for call in open_calls:
@@ -158,9 +162,10 @@ def _open_items(statement: _Statement, open_calls: list[exp.Expr]) -> set[int] |
     if open_calls and tree.args.get("distinct"):
         return None
     aliases = {folded(items[index].alias) for index in found}
-    for column in tree.find_all(exp.Column):
-        may_be_alias = folded(column.parts[0].name) in aliases and not _is_aggregated(column)
-        if may_be_alias and _clause_of(column, tree).arg_key not in {"order", "where", "joins"}:
+    for name in tree.find_all(exp.Identifier):
+        is_use = isinstance(name.parent, exp.Column | exp.Dot)
+        may_be_alias = is_use and folded(name.name) in aliases and not _is_aggregated(name, tree)
+        if may_be_alias and _clause_of(name, tree).arg_key not in {"order", "where", "joins"}:
             return None
     return found
 
@@ -172,13 +177,13 @@ def _clause_of(node: exp.Expr, tree: exp.Expr) -> exp.Expr:
     return node
 
 
-def _is_aggregated(column: exp.Column) -> bool:
-    """Return whether `column` is inside an aggregate call. Window functions do not count.
+def _is_aggregated(name: exp.Expr, tree: exp.Expr) -> bool:
+    """Return whether `name` is inside an aggregate call of `tree`. Window functions do not count.
 
     Aggregates cannot be nested, so such a name cannot refer to the alias of another aggregate.
     """
-    is_argument = column.find_ancestor(exp.AggFunc, exp.Filter) is not None
-    return is_argument and column.find_ancestor(exp.Window) is None
+    is_argument = name.find_ancestor(exp.AggFunc, exp.Filter) is not None
+    return is_argument and name.find_ancestor(exp.Window, exp.Select) is tree
 
 
 def _tolerance(node: exp.Expr, text: SplicedText) -> str:
@@ -221,21 +226,13 @@ def _order(statement: _Statement, names: list[str]) -> Iterator[int]:
 
 
 def _column_of(key: exp.Expr, statement: _Statement, names: list[str]) -> int | None:
-    tree, items = statement
-    if isinstance(key, exp.Literal):
-        return int(key.name) - 1 if key.is_int and 0 < int(key.name) <= len(names) else None
-    if isinstance(key, exp.Column) and not key.table:
-        is_plain_star = tree.expressions == [exp.Star()] and not tree.args.get("joins")
-        outputs = names if is_plain_star else [item.alias_or_name for item in items]
-        named = [index for index, name in enumerate(outputs) if folded(name) == folded(key.name)]
-        if len(named) != 1 or not (
-            is_plain_star or isinstance(items[named[0]], exp.Alias | exp.Column)
-        ):
-            return None
-        return named[0]
+    tree, items, order_names = statement
+    if isinstance(key, exp.Literal) or (isinstance(key, exp.Column) and not key.table):
+        positions = ordered_by(key, order_names)
+        return positions[0] - 1 if len(positions) == 1 and 0 < positions[0] <= len(names) else None
     aliases = {folded(item.alias) for item in items}
     if key.find(exp.Placeholder) or any(
-        folded(column.name) in aliases and not column.table and not _is_aggregated(column)
+        folded(column.name) in aliases and not column.table and not _is_aggregated(column, tree)
         for column in key.find_all(exp.Column)
     ):
         return None

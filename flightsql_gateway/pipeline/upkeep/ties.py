@@ -12,7 +12,6 @@ from contextlib import suppress
 
 from sqlglot import exp
 
-from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
     from_span,
@@ -52,7 +51,7 @@ def _choices(scope: SelectScope) -> Iterator[tuple[exp.Expr, list[exp.Expr]]]:
     select = scope.select
     if keys := distinct_keys(select):
         keys = [*keys, *(one.this for one in sort_elements(select))]
-        yield select.args["distinct"], [_item_or(key, select) for key in keys]
+        yield select.args["distinct"], [one for key in keys for one in _expressions_of(key, scope)]
     for node in own_nodes(select):
         if isinstance(node, exp.Window) and called(node.this) == "row_number":
             keys = [one.this for order in clauses_of(node, "order") for one in order.expressions]
@@ -64,7 +63,7 @@ def _choices(scope: SelectScope) -> Iterator[tuple[exp.Expr, list[exp.Expr]]]:
 
 def _sort_keys(call: exp.Expr) -> list[exp.Expr]:
     """Return the keys by which an aggregate orders the rows of a group."""
-    row = row_of(call) if called(call) else None
+    row = row_of(call) if called(call) and not isinstance(call.parent, exp.Dot) else None
     if row is None or not (row.row_choice or row.name == "list") or call.find_ancestor(exp.Window):
         return []
     arguments = [*call.iter_expressions()]
@@ -73,12 +72,16 @@ def _sort_keys(call: exp.Expr) -> list[exp.Expr]:
     return [key.this for one in arguments if isinstance(one, exp.Order) for key in one.expressions]
 
 
-def _item_or(key: exp.Expr, select: exp.Select) -> exp.Expr:
-    """Return the select-list item that `key` refers to by position or alias, or else `key`."""
-    items = select.expressions
-    positions = ordered_by(key, [folded(item.alias) for item in items])
-    is_clear = len(positions) == 1 and not any(item.find(exp.Star, exp.Columns) for item in items)
-    return bare(items[positions[0] - 1]) if is_clear and 0 < positions[0] <= len(items) else key
+def _expressions_of(key: exp.Expr, scope: SelectScope) -> list[exp.Expr]:
+    """Return the expression that a key of DISTINCT ON or ORDER BY refers to, if that is certain."""
+    items, result = scope.select.expressions, scope.names.columns_of(scope.select)
+    positions = ordered_by(key, result.order_names)
+    if not result.are_all or positions[1:]:
+        return []
+    if not positions or (items == [exp.Star()] and not scope.sources[1:]):
+        return [key]
+    has_star = any(item.is_star or item.find(exp.Columns) for item in items)
+    return [] if has_star else [*map(bare, items[positions[0] - 1 : positions[0]])]
 
 
 def _is_input(key: exp.Expr, scope: SelectScope) -> bool:

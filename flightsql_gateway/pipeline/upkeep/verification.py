@@ -17,7 +17,7 @@ from typing import Final
 import pyarrow as pa
 from msgspec import structs
 
-from accel_dask.errors import VIOLATIONS, AccelError, StoreUnavailable
+from accel_dask.errors import VIOLATIONS, AccelError, QueryError, StoreUnavailable
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Mismatch
 from accel_dask.model.names import folded
@@ -229,13 +229,17 @@ class Verifier:
         ties = tie_queries(names)
         how = self._compare(query, found, expectation_of(names, found.column_names, ties), table)
         # Finding ties costs more than the statement, so it is done only to explain a difference.
-        if how and any(self._has_rows(query, sql, table) for sql in {*ties.values()}):
+        if how and any(self._may_have_rows(query, sql, table) for sql in {*ties.values()}):
             return self._compare(query, found, expectation_of(names, found.column_names), table)
         return how
 
-    def _has_rows(self, query: Query, sql: str, table: RoutingTable) -> bool:
+    def _may_have_rows(self, query: Query, sql: str, table: RoutingTable) -> bool:
         query = structs.replace(query, sql=sql, options=_FROM_ROWS)
-        return len(self._rows(query, self._plan(query, table, _FROM_ROWS), table)) > 0
+        try:
+            plan = self._plan(query, table, _FROM_ROWS)
+            return _reads_source(plan) or len(self._rows(query, plan, table)) > 0
+        except QueryError:  # For example, the query exceeds a limit, or WHERE uses an alias.
+            return True
 
     def _compare(
         self, query: Query, found: pa.Table, expected: Expectation | None, table: RoutingTable
@@ -245,7 +249,7 @@ class Verifier:
             return None
         query = structs.replace(query, sql=expected.sql, options=_FROM_ROWS)
         plan = self._plan(query, table, _FROM_ROWS)
-        if any(used.cold_shards for used in plan.datasets):  # Reading the source can cost money.
+        if _reads_source(plan):
             return None
         reference = self._rows(query, plan, table)
         if not (how := difference(found, reference, expected)):
@@ -297,6 +301,11 @@ class Verifier:
             self._results.discard(
                 tenant, lambda entry: bool(_rollups_of(entry.datasets) & disabled)
             )
+
+
+def _reads_source(plan: QueryPlan) -> bool:
+    """Return whether `plan` has cold shards. Verification avoids them, because they cost money."""
+    return any(used.cold_shards for used in plan.datasets)
 
 
 def _outcome(how: str | None) -> str:

@@ -72,6 +72,8 @@ DETERMINED = {
     "SELECT g FROM t QUALIFY row_number() OVER (PARTITION BY k ORDER BY i // 7) = 1": (0,),
     "SELECT max(n) FROM (SELECT *, row_number() OVER (ORDER BY i) r FROM t) WHERE r = 9": (0,),
     "SELECT DISTINCT ON (k) i FROM t WHERE i < 7": (0,),
+    "SELECT DISTINCT ON (k) * FROM t ORDER BY k, i DESC": (0, 1, 2),
+    "SELECT s.k FROM (SELECT k, {'k': i} AS s FROM t) ORDER BY k": (0,),
     "SELECT g, row_number() OVER (ORDER BY count(*)) FROM t GROUP BY g": (0,),
 }
 OPEN = (
@@ -85,6 +87,11 @@ OPEN = (
     "SELECT DISTINCT ON (k) i FROM t",
     "SELECT DISTINCT ON (k) n AS i, f FROM t ORDER BY k, i",
     "SELECT DISTINCT ON (k) * REPLACE (n AS i) FROM t ORDER BY k, i",
+    "SELECT DISTINCT ON (a.k) b.i, a.f FROM t a LEFT JOIN (SELECT -1 AS i) b USING (i) ORDER BY i",
+    "SELECT DISTINCT ON (k) k, COLUMNS('^n()$') AS 'i\\1', f FROM t ORDER BY k, i",
+    "SELECT g, sum(amount) AS s FROM t GROUP BY g HAVING s.abs() > 0",
+    "SELECT first(i) AS x, alias.x FROM t",
+    "SELECT first(i) AS x, (SELECT max(k + x) FROM t) FROM t",
     "SELECT DISTINCT ON (i) i, unnest([k, n]) FROM t",
     "SELECT DISTINCT ON (a.i) b.i FROM t a JOIN t b USING (k)",
     "WITH t AS (SELECT k AS i, f FROM t) SELECT DISTINCT ON (i) f FROM t",

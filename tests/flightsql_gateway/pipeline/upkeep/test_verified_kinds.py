@@ -70,6 +70,7 @@ def test_every_column_is_compared(site: AccessSite, kind: str, user: str) -> Non
         ("SELECT arg_max(price, ts), count(*) FROM sales", "mismatch"),
         ("SELECT arg_max(price, quantity), count(*) FROM sales", "match"),
         ("SELECT count(*), arg_max(price, quantity) FROM sales", "mismatch"),
+        ("SELECT count(*), 1 AS one, arg_max(price, ts) FROM sales WHERE one = 1", "mismatch"),
     ],
 )
 def test_other_first_row_is_a_mismatch_only_without_ties(
