@@ -10,9 +10,12 @@ status.
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+import math
+from bisect import bisect_right
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from itertools import accumulate
 from typing import Final
 
 from accel_dask.model.datasets import time_grains
@@ -26,6 +29,12 @@ from accel_dask.model.ids import DatasetId
 
 AUTOMATIC_PREFIX: Final = "auto_"
 """The beginning of the name of every automatic rollup."""
+_ENTRY_BYTES: Final = 1000
+"""The most SQL in one entry of a report or a ledger, and in one dimension or measure.
+
+The limits on entries keep these records small enough for one etcd transaction.
+"""
+_MAX_ENTRIES: Final = 8
 MAX_ESTIMATED_FRACTION: Final = 0.3
 """The most rows that a new automatic rollup can have, as a fraction of the dataset's rows."""
 MIN_ROWS: Final = 100_000
@@ -60,6 +69,24 @@ class RollupRequirement:
     def formulas(self) -> frozenset[str]:
         """The SQL of the measures, and of the dimensions that are expressions."""
         return self.measures.union(one.expression for one in self.dimensions if one.expression)
+
+    @property
+    def entries(self) -> int:
+        """The number of entries that this requirement counts as in a report or a ledger."""
+        return max(1, math.ceil(sum(self._lengths()) / _ENTRY_BYTES))
+
+    @property
+    def is_too_long(self) -> bool:
+        """Whether the SQL is too long for an automatic rollup."""
+        return self.entries > _MAX_ENTRIES or max(self._lengths(), default=0) > _ENTRY_BYTES
+
+    def _lengths(self) -> list[int]:
+        return [len(str(part).encode()) for part in (*self.dimensions, *self.measures)]
+
+
+def fitting_count(requirements: Iterable[RollupRequirement], entries: int) -> int:
+    """Return how many of the first `requirements` fit into the given number of `entries`."""
+    return bisect_right([*accumulate(one.entries for one in requirements)], entries)
 
 
 def content_of(dataset: DatasetId, rollup: Rollup, columns: Sequence[Column]) -> RollupRequirement:

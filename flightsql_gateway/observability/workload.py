@@ -24,6 +24,7 @@ from accel_dask.model.rollup_workload import (
     RequirementCount,
     RollupRequirement,
     WorkloadReport,
+    fitting_count,
 )
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
@@ -56,13 +57,8 @@ _SLICE_SECONDS: Final = 0.1
 registration.
 """
 MAX_REPORTED: Final = 512
-"""The maximum number of requirements in one round of reports."""
+"""The maximum number of entries in one round of reports; see `RollupRequirement.entries`."""
 _MAX_QUEUED: Final = 64
-_MAX_REQUIREMENT_BYTES: Final = 1000
-"""The maximum length of the SQL that describes a requirement.
-
-The limit keeps the records that list these rollups small enough for one etcd transaction.
-"""
 _STALE_SECONDS: Final = 600.0
 """A report is discarded if the master has not collected it within this time."""
 _MAX_COMBINATIONS: Final = 32
@@ -322,10 +318,16 @@ class WorkloadSampler:
         for (dataset, _), count in self._counts.items():
             counts.setdefault(dataset, []).append(count)
         each = max(1, MAX_REPORTED // len(counts))
+
+        def costliest(own: list[RequirementCount]) -> tuple[RequirementCount, ...]:
+            own = [count for count in own if count.requirement.entries <= each]
+            own.sort(key=lambda count: (-count.scan_cpu_ms, -count.queries))
+            return tuple(own[: fitting_count((count.requirement for count in own), each)])
+
         return [
             WorkloadReport(
                 dataset_id=dataset,
-                counts=tuple(sorted(own, key=lambda c: (-c.scan_cpu_ms, -c.queries))[:each]),
+                counts=costliest(own),
                 read=frozenset(self._read.get(dataset, ())),
             )
             for dataset, own in list(counts.items())[:MAX_REPORTED]
@@ -365,5 +367,4 @@ def _reportable(
 def _fits(found: TableRequirement, routing: RoutingTable) -> bool:
     """Return whether the dataset is large enough for a rollup, and the requirement is short."""
     rows = sum(shard.rows or 0 for shard in routing.datasets[found.dataset].shards)
-    text = "".join([*map(str, found.requirement.dimensions), *found.requirement.measures])
-    return rows >= MIN_ROWS and len(text.encode()) <= _MAX_REQUIREMENT_BYTES
+    return rows >= MIN_ROWS and not found.requirement.is_too_long

@@ -28,7 +28,7 @@ from accel_dask.model.serving.rollups import MissingCause
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.advisor import policy
 from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, TableProfile
-from accel_dask.scheduler_plugin.advisor.demands import MAX_DEMANDS
+from accel_dask.scheduler_plugin.advisor.demands import MAX_DEMANDS, with_counts
 from accel_dask.scheduler_plugin.advisor.design import covers
 from accel_dask.scheduler_plugin.advisor.explain import explain_rollups
 from accel_dask.scheduler_plugin.advisor.sizes import ShardProfile, Sizes
@@ -313,6 +313,17 @@ def test_buckets_balance_the_edges_against_the_size(
     decided(site, RequirementCount(wanted, 100, 100, 100 * 50))
     (rollup,) = decided(site, after_seconds=10)
     assert rollup.dimensions == (f"date_trunc('{grain}', ts)", column)
+
+
+def test_long_requirements_do_not_enlarge_the_ledger() -> None:
+    def requirement(number: int) -> RollupRequirement:
+        measures = (f"max(kind || '{number}{'x' * 900}{part}')" for part in range(8))
+        return RollupRequirement(frozenset(), frozenset(measures))
+
+    counts = [RequirementCount(requirement(number), 1, 1, 10.0) for number in range(MAX_DEMANDS)]
+    demands = with_counts(Site().ledger, counts, rows=1_000_000, now_ns=0)
+    assert len(demands) == MAX_DEMANDS // 8
+    assert demands[-1].requirement == counts[-1].requirement
 
 
 def test_ten_thousand_shapes_cause_bounded_building() -> None:

@@ -187,6 +187,8 @@ class _Table:
             automatic = f"a dataset with fewer than {MIN_ROWS:,} rows gets no automatic rollups, so"
         elif dataset is not None and not dataset.allows_automatic_rollups:
             automatic = "its automatic rollups are turned off, so"
+        elif self.reported.is_too_long:
+            automatic = "the query's expressions are too long for an automatic rollup, so"
         elif ledger.note and any(demand.requirement == required for demand in ledger.demands):
             automatic = f"none has been created automatically ({ledger.note}), so"
         else:

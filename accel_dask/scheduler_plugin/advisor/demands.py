@@ -13,10 +13,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.model.rollup_workload import Demand, RequirementCount, RollupLedger
+from accel_dask.model.rollup_workload import Demand, RequirementCount, RollupLedger, fitting_count
 
 HALF_LIFE_NS: Final = 3600 * 1_000_000_000
 MAX_DEMANDS: Final = 512
+"""The most entries in a ledger; see `RollupRequirement.entries`."""
 _RECENT_DEMANDS: Final = 128
 """The number of most recent demands that are kept when a ledger exceeds `MAX_DEMANDS`.
 
@@ -74,11 +75,13 @@ def with_counts(
 
 
 def _trimmed(demands: list[Demand], rows: int) -> tuple[Demand, ...]:
-    if len(demands) <= MAX_DEMANDS:
+    if sum(demand.requirement.entries for demand in demands) <= MAX_DEMANDS:
         return tuple(demands)
-    older = priced(demands, rows)[:-_RECENT_DEMANDS]
+    recent = fitting_count((demand.requirement for demand in reversed(demands)), _RECENT_DEMANDS)
+    older = priced(demands, rows)[: len(demands) - recent]
     older.sort(key=lambda demand: -(demand.queries + demand.assumed) * demand.scan_ms)
-    dropped = {demand.requirement for demand in older[MAX_DEMANDS - _RECENT_DEMANDS :]}
+    kept = fitting_count((demand.requirement for demand in older), MAX_DEMANDS - _RECENT_DEMANDS)
+    dropped = {demand.requirement for demand in older[kept:]}
     return tuple(demand for demand in demands if demand.requirement not in dropped)
 
 

@@ -196,3 +196,29 @@ def test_nothing_is_analyzed_while_the_master_does_not_collect() -> None:
         counter.ran(plan("SELECT count(*) FROM sales GROUP BY store"), 20)
         counter.report(0.0, lambda: ROUTING, refuse)
     assert [reported(counter)[0].counts[0].queries for _ in range(2)] == [1, 2]
+
+
+def sums(count: int, first: int = 0) -> str:
+    """Return a query whose requirement has about 50 bytes for each of `count` measures."""
+    items = (f"sum(CASE WHEN kind = {first + n} THEN price ELSE 0 END)" for n in range(count))
+    return f"SELECT {', '.join(items)} FROM sales"
+
+
+def test_long_requirement_is_reported_unless_one_measure_is_too_long() -> None:
+    counter = WorkloadSampler(cpu_time=float)
+    counter.ran(plan(sums(25)), 20)
+    counter.ran(
+        plan(f"SELECT max(CASE WHEN kind IN {(*range(300),)} THEN price END) FROM sales"), 20
+    )
+    (report,) = reported(counter)
+    (found,) = report.counts
+    assert (len(found.requirement.measures), found.requirement.entries) == (26, 2)
+
+
+def test_long_requirements_count_as_several_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flightsql_gateway.observability.workload.MAX_REPORTED", 5)
+    counter = WorkloadSampler(cpu_time=float)
+    for first in range(4):
+        counter.ran(plan(sums(25, first)), 20)
+    (report,) = reported(counter)
+    assert [count.requirement.entries for count in report.counts] == [2, 2]

@@ -15,7 +15,7 @@ from planning_gateway import PlanningGateway, planning_gateway, request_of
 from simulated_world import make_dataset
 
 from accel_dask.model.datasets.rollup import parse_rollup
-from accel_dask.model.rollup_workload import Decision, Demand, Rejection, RollupLedger
+from accel_dask.model.rollup_workload import MIN_ROWS, Decision, Demand, Rejection, RollupLedger
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.serving.rollups import MissingCause, RollupFailure, StoredRollup
 from accel_dask.query_planner.pipeline import plan_query
@@ -58,6 +58,15 @@ def test_no_declaration_is_suggested_if_none_would_help(sql: str, named: str) ->
     sentence = advice(sql, d="BLOB")
     assert named in sentence
     assert "accel-dask" not in sentence
+
+
+def test_no_automatic_rollup_is_promised_for_a_long_expression() -> None:
+    sql = f"select max(case when kind in {(*range(300),)} then x end) from events"
+    context = events_context(1, 3, (), 1)
+    route = context.routing.datasets[EVENTS]
+    route = replace(route, shards=tuple(replace(one, rows=MIN_ROWS) for one in route.shards))
+    context = replace(context, routing=RoutingTable(1, {EVENTS: route}, {}, {}, b""))
+    assert "too long for an automatic rollup" in rollup_advice(sql, context, UNKNOWN)
 
 
 def test_a_matching_rollup_that_is_not_read_is_named() -> None:
