@@ -607,6 +607,11 @@ def _add(left: Constant, right: Constant) -> Constant:
 def _subtract(left: Constant, right: Constant) -> Constant:
     if left.kind == right.kind == DATE:
         return _integer((int(left.value) - int(right.value)) // DAY_MICROSECONDS)
+    # Before 1970, the fields of a difference of TIMESTAMPTZ values can have mixed signs.
+    if left.kind == right.kind in TIMES and min(int(left.value), int(right.value)) >= 0:
+        length = int(left.value) - int(right.value)
+        days = abs(length) // DAY_MICROSECONDS
+        return _interval(0, length, days if length >= 0 else -days)
     if left.kind in TIMES:
         return _shifted(left, right, -1)
     if left.kind == "interval":

@@ -144,6 +144,18 @@ def test_parts_of_an_interval_are_added_in_duckdbs_order(
             check(engine, expression, value)
 
 
+@pytest.mark.parametrize("kind", ["TIMESTAMP", "TIMESTAMPTZ"])
+def test_difference_of_timestamps_has_duckdbs_days(
+    engine: duckdb.DuckDBPyConnection, kind: str
+) -> None:
+    times = ["1970-01-01", "2024-01-31 23:59:59.9995", "2024-02-01", "2026-03-31 01:02:03"]
+    for end, start in product(times, repeat=2):
+        value, _ = evaluated(expression := f"{kind} '{end}' - {kind} '{start}'")
+        assert value is not None
+        check(engine, expression, value)
+        assert engine.execute(f"SELECT day({expression})").fetchall() == [(value.days,)]
+
+
 def test_random_expressions_have_duckdbs_value(engine: duckdb.DuckDBPyConnection) -> None:
     rng, known = random.Random(1), 0
     for _ in range(600):

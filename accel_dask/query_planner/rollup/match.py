@@ -83,10 +83,12 @@ from accel_dask.sql.nodes import (
     may_be_opaque,
     opaque_part,
     own_nodes,
+    own_select,
     unparenthesized,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
+from accel_dask.sql.rewrites.inlining import readers_of
 from accel_dask.sql.tree import Edit, called, parameter_of
 from accel_dask.sql.types import FLOATS, Kind
 
@@ -100,6 +102,7 @@ _LATER: Final = ("having", "windows", "qualify", "distinct", "order")
 """The clauses that, like the select list, are evaluated after grouping."""
 _JOIN: Final = "write it as a join"
 _AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table's named columns"
+_UNWRAP: Final = "name the table in the FROM clause of the SELECT that aggregates it"
 _ALIAS: Final = "add an alias with AS"
 _REFUSED: Final = (
     exp.Unnest,
@@ -246,6 +249,9 @@ class RollupMatch:
         if not is_grouped and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (is_grouped or clauses_of(select, "having", "distinct") or is_read_as_set(select)):
+            readers = filter(None, map(own_select, readers_of(select, names)))
+            if any(calls_in(item) for reader in readers for item in reader.expressions):
+                raise NoMatch("the table is in a subquery that cannot be merged", _UNWRAP)
             raise NoMatch("the query returns individual rows rather than groups", _AGGREGATE)
 
     def edits(self, rollup: RollupTable) -> list[Edit]:

@@ -329,8 +329,8 @@ def _takes_constant(
 
     Many functions have other rules for a constant argument, and a constant needs no GROUP BY.
     """
-    if names.bindings.scopes[id(select)].outer:  # An aggregate could move to the outer query.
-        return False
+    if names.bindings.scopes[id(select)].outer and not names.is_closed(select):
+        return False  # An aggregate could move to the outer query.
     is_filtered = column.find_ancestor(exp.Where) and not column.find_ancestor(exp.Filter)
     if isinstance(column.parent, exp.Predicate) and (is_filtered or is_in_aggregate(column)):
         return not column.find_ancestor(exp.Window)

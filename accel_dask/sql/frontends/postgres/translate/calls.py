@@ -215,6 +215,29 @@ def invoke(
     return corrected(name, result, arguments, tail) if has_floats else result
 
 
+def _nullif(context: Context, first: Value, second: Value) -> Value:
+    left, right = comparable(context, [first, second])
+    if first.type == types.UNKNOWN or (
+        first.type in (*types.INTEGERS, types.NUMERIC) and second.type not in types.INTEGERS
+    ):
+        kind = common_type((first.type, second.type))
+        is_mixed = kind == types.FLOAT4 and first.type != types.UNKNOWN
+        first = convert(context, first, types.FLOAT8 if is_mixed else kind)
+    if first.type == types.VARCHAR:
+        first = replace(first, type=types.TEXT)
+    # An optional date parameter must stay a constant, so that it prunes shards. A word such
+    # as 'all' must not, because its cast could fail in a branch that is never evaluated.
+    if right.text == "" and first.text and first.text.startswith(tuple("0123456789")):
+        return first
+    template = (
+        "nullif({0}, {1})"
+        if first.sql == left.sql
+        else "CASE WHEN {0} = {1} THEN NULL ELSE {2} END"
+    )
+    is_zero = right.type.category == "N" and float(right.text or 1) == 0
+    return replace(composed(template, first.type, left, right, first), is_never_zero=is_zero)
+
+
 def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
     match name, arguments:
         case "coalesce" | "greatest" | "least", [_, *_]:
@@ -226,24 +249,7 @@ def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value 
                 return Value(Sql("{}([{}])", function, sql_list(values[::-1])), types.INTERVAL)
             return Value(Sql("{}({})", name, sql_list(values)), values[0].type)
         case "nullif", [first, second]:
-            left, right = comparable(context, arguments)
-            if first.type == types.UNKNOWN or (
-                first.type in (*types.INTEGERS, types.NUMERIC) and second.type not in types.INTEGERS
-            ):
-                kind = common_type((first.type, second.type))
-                is_mixed = kind == types.FLOAT4 and first.type != types.UNKNOWN
-                first = convert(context, first, types.FLOAT8 if is_mixed else kind)
-            if first.type == types.VARCHAR:
-                first = replace(first, type=types.TEXT)
-            template = (
-                "nullif({0}, {1})"
-                if first.sql == left.sql
-                else "CASE WHEN {0} = {1} THEN NULL ELSE {2} END"
-            )
-            is_zero = right.type.category == "N" and float(right.text or 1) == 0
-            return replace(
-                composed(template, first.type, left, right, first), is_never_zero=is_zero
-            )
+            return _nullif(context, first, second)
         case "concat" | "concat_ws", [_, *_]:
             strings = sql_list(_output_text(context, value) for value in arguments)
             return Value(Sql("{}({})", name, strings), types.TEXT)

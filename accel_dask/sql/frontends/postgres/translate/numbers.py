@@ -6,6 +6,7 @@ invalid operations return infinity or NaN instead of raising an error.
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import Final
 
@@ -25,7 +26,13 @@ from accel_dask.sql.frontends.postgres.translate.casts import (
 )
 from accel_dask.sql.frontends.postgres.translate.context import Context
 from accel_dask.sql.frontends.postgres.translate.signatures import declare
-from accel_dask.sql.frontends.postgres.translate.values import Value, composed, null, raising
+from accel_dask.sql.frontends.postgres.translate.values import (
+    Value,
+    composed,
+    constant,
+    null,
+    raising,
+)
 from accel_dask.sql.frontends.postgres.types import PgType
 
 _NARROW_DIGITS: Final = 18
@@ -45,6 +52,7 @@ _INVALID_POWER: Final = (
 
 def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Value:
     """Apply `+`, `-`, `*`, `/` or `%` to two numbers."""
+    right = _multiplied_out(right) if operator in ("/", "%") else right
     kind = common_type((left.type, right.type))
     if kind == types.FLOAT4 and {left.type, right.type} - {kind, types.UNKNOWN}:
         kind = types.FLOAT8
@@ -62,9 +70,12 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
     kind = common_type((left.type, right.type))
     template = f"({{0}} {operator} {{1}})"
     if kind in (*types.INTEGERS, *types.OIDS):
-        return composed(
+        value = composed(
             template.replace("/", "//"), kind, left, right if left.is_constant else right.bare
         )
+        factors = (*(left.factors or [left]), *(right.factors or [right]))
+        is_product = operator == "*" and all(one.text for one in factors)
+        return replace(value, factors=factors) if is_product else value
     if operator == "%":
         return _remainder(left, right, kind)
     if kind == types.NUMERIC and operator != "/":
@@ -95,6 +106,17 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
         estimates = (side.estimate or side.sql for side in (left, right))
         value = replace(value, estimate=Sql(template, *estimates))
     return snapped(value)
+
+
+def _multiplied_out(divisor: Value) -> Value:
+    """Return a divisor such as `60 * 60` as one constant, which needs no check for zero.
+
+    Other products stay as they are, so that one translation serves all values of their factors.
+    """
+    if not divisor.factors or any(one.type != types.INT4 for one in (divisor, *divisor.factors)):
+        return divisor
+    product = math.prod(int(str(one.text)) for one in divisor.factors)
+    return constant(str(product), types.INT4) if 0 < product < 2**31 else divisor
 
 
 def _remainder(left: Value, right: Value, kind: PgType) -> Value:

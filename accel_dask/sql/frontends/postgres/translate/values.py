@@ -108,6 +108,8 @@ class Value(Struct, frozen=True):
 
     It is None for all other values.
     """
+    factors: tuple[Value, ...] = ()
+    """The constants whose product is this integer, as in `60 * 60`."""
     nested: Value | None = None
     """The column, or the field of a column, from which this json was converted."""
 
