@@ -38,6 +38,7 @@ CLAUSES: Final = (
 """The clauses that a SELECT can have if a table is to be inlined into it."""
 _COLUMNS_FIRST: Final = frozenset(["expressions", "joins", "where", "group"])
 """The clauses in which a column takes precedence over an alias of the same name."""
+_ROW_CHOICES: Final = (exp.Limit, exp.Offset, exp.TableSample, exp.Window)
 _NOT_ROW_WISE: Final = (exp.Window, exp.Unnest, exp.Explode, exp.Dot, exp.Lambda)
 
 
@@ -87,13 +88,18 @@ def numbers_rows(select: exp.Select, parsed: ParsedQuery) -> bool:
 
 
 def projection_of(
-    select: exp.Expr, names: Names, value_of: Callable[[Source, str], str]
+    select: exp.Expr,
+    names: Names,
+    value_of: Callable[[Source, str], str],
+    *,
+    with_subqueries: bool = False,
 ) -> Projection | None:
     """Return the clauses of `select`, or None if it does more than join, filter and project.
 
-    `value_of` returns the SQL for a column of one of its sources, which are not examined.
+    `value_of` returns the SQL for a column of one of its sources, which are not examined. If
+    `with_subqueries` is set, WHERE can have subqueries that are uncorrelated and repeatable.
     """
-    if not isinstance(select, exp.Select) or not _is_row_wise(select, names):
+    if not isinstance(select, exp.Select) or not _is_row_wise(select, names, with_subqueries):
         return None
     edits = numbered_marks(names.parsed)
     for column in own_nodes(select):
@@ -125,11 +131,13 @@ def projection_of(
     return Projection(text.cut(first[0], last[1]), values, frozenset(constants), conditions)
 
 
-def _is_row_wise(select: exp.Select, names: Names) -> bool:
+def _is_row_wise(select: exp.Select, names: Names, with_subqueries: bool) -> bool:
     if not has_only(select, "expressions", "from_", "joins", "where") or opaque_part(select):
         return False
     scope, nodes = SelectScope(select, names), list(own_nodes(select))
     children = (child for node in nodes for child in node.iter_expressions())
+    queries = (one for one in children if isinstance(one, exp.Query))
+    nested = [one for one in queries if id(one) not in names.bindings.sources]
     return (
         bool(scope.sources)
         and names.bindings.is_complete
@@ -139,9 +147,15 @@ def _is_row_wise(select: exp.Select, names: Names) -> bool:
             isinstance(node, _NOT_ROW_WISE) or is_aggregate(node) or is_unnamed_field(node)
             for node in nodes
         )
-        and all(id(one) in names.bindings.sources for one in children if isinstance(one, exp.Query))
+        and all(with_subqueries and _is_fixed_filter(one, names) for one in nested)
         and not any(map(names.parsed.mentions, RANDOM_FUNCTIONS))
     )
+
+
+def _is_fixed_filter(query: exp.Expr, names: Names) -> bool:
+    """Return whether `query` is in WHERE, and has the same rows wherever it is evaluated."""
+    is_filter = isinstance(query.find_ancestor(exp.Where, exp.Select), exp.Where)
+    return is_filter and names.is_closed(query) and not query.find(*_ROW_CHOICES)
 
 
 def starred(item: exp.Expr, select: exp.Select, names: Names) -> list[Key | None]:

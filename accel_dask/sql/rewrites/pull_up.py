@@ -207,7 +207,8 @@ def _only_wraps(node: exp.Expr, names: Names, depth: int = 0) -> bool:
     body = body_of(node)
     if body is None or depth == _MAX_SUBQUERIES:
         return id(node) in names.scans
-    return projection_of(body, names, lambda _, name: name) is not None and all(
+    found = projection_of(body, names, lambda _, name: name, with_subqueries=True)
+    return found is not None and all(
         _only_wraps(clause.this, names, depth + 1) for clause in clauses_of(body, "from_", "joins")
     )
 
@@ -253,7 +254,9 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
         table, column = owner.name if is_join else alias, owner.columns[name].spelling
         return Sql("{}.{}", identifier(table), identifier(column))
 
-    found = projection_of(body, names, value_of)
+    # The subquery might be that of a policy, which authorization has decided not to merge.
+    with_subqueries = not is_optional and not names.has_definitions
+    found = projection_of(body, names, value_of, with_subqueries=with_subqueries)
     if found is None or len(found.values) != len(source.output.columns):
         raise Unsafe
     values = dict(_values(found, source, select, names))

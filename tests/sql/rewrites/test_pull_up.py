@@ -14,12 +14,14 @@ from planner_spread_world import SpreadWorld, world_of
 from query_results import without_rewrites
 from sqlglot import exp
 
+from accel_dask.errors import InvalidQuery
 from accel_dask.query_planner.binding import bound_statement
 from accel_dask.sql.frontends.duckdb.statement import Statement
 
 pytestmark = pytest.mark.property
 
 COUNT = int(os.environ.get("ACCEL_PULL_UP_QUERIES", "250"))
+REJECTIONS = (duckdb.BinderException, InvalidQuery)
 TABLES = {
     "t": "SELECT i % 3 AS a, nullif(i % 4, 0) AS b, i % 5 AS c, i AS hidden FROM range(30) r(i)",
     "u": "SELECT i AS a, i % 2 AS d FROM range(1, 5) r(i)",
@@ -41,6 +43,7 @@ GRAMMAR = {
         "u LEFT JOIN ({inner}) s ON s.b = d OR s.a = 1", "u FULL JOIN ({inner}) s ON u.d = s.b",
         "u LEFT JOIN ({inner}) s ON s.b = d RIGHT JOIN u v ON v.a = s.a",
     ),
+    "in": ("IN", "NOT IN", "> ANY"),
     "cte": ("t", "u", "v", "v"),
     "join": (
         "", "", "JOIN u v ON s.b = v.d", "JOIN t ON s.b = t.hidden", "JOIN u USING (a)",
@@ -49,6 +52,7 @@ GRAMMAR = {
     "inner": (
         "SELECT {items} FROM t", "SELECT {items} FROM t WHERE c > 1 OR b = 2",
         "SELECT {items} FROM t ORDER BY hidden DESC, 1",
+        "SELECT {items} FROM t WHERE c {in} (SELECT {x} FROM {cte} s) OR b = 2",
         "WITH {cte} AS (SELECT * FROM t WHERE c > 0) SELECT {items} FROM {cte}",
         "SELECT t.a, b, d AS c FROM t JOIN u ON t.c = u.a",
         "SELECT t.a, b, d AS c FROM t LEFT JOIN u v ON t.c = v.a WHERE hidden > 1",
@@ -108,14 +112,16 @@ def result(relation: duckdb.DuckDBPyRelation) -> tuple[object, ...]:
     return relation.columns, relation.types, sorted(map(repr, relation.fetchall()))
 
 
-def test_random_statements_give_duckdbs_results(world: SpreadWorld) -> None:
+@pytest.mark.parametrize("has_definitions", [True, False])
+def test_random_statements_give_duckdbs_results(world: SpreadWorld, has_definitions: bool) -> None:
+    world = replace(world, context=replace(world.context, has_definitions=has_definitions))
     rng, pulled = random.Random(1), 0
     for sql in (random_statement(rng) for _ in range(COUNT)):
         try:
             expected = result(world.plain.sql(sql))
         except duckdb.Error as error:
             if re.search("not found|does not have|mbiguous", str(error)):
-                with pytest.raises(duckdb.BinderException):
+                with pytest.raises(duckdb.BinderException if has_definitions else REJECTIONS):
                     world.relation(world.plan(sql))
             continue
         plan = world.plan(sql)
@@ -159,3 +165,21 @@ def test_statement_that_would_be_too_long_is_not_printed(
     monkeypatch.delattr("accel_dask.sql.rewrites.pull_up.rewritten")
     sql = f"SELECT max(least({'x, ' * 99}x)) FROM (SELECT b || '{'b' * 1000}' AS x FROM t) s"
     assert selects(world, sql) == 2
+
+
+@pytest.mark.parametrize(
+    ("condition", "remaining"),
+    [
+        ("c IN (SELECT a FROM u)", 2),
+        ("NOT EXISTS (SELECT 1 FROM u WHERE d > 1)", 2),
+        ("c IN (SELECT a FROM u LIMIT 2)", 3),
+        ("EXISTS (SELECT 1 FROM u WHERE d = b)", 3),
+    ],
+)
+def test_uncorrelated_filter_is_pulled_up_unless_it_might_be_a_policy(
+    world: SpreadWorld, condition: str, remaining: int
+) -> None:
+    sql = f"SELECT sum(a) FROM (SELECT a FROM t WHERE {condition}) s"
+    assert selects(world, sql) == 3
+    world = replace(world, context=replace(world.context, has_definitions=False))
+    assert selects(world, sql) == remaining
