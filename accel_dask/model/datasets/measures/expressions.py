@@ -97,7 +97,6 @@ _TIME_ARITHMETIC: Final = frozenset([
 """The supported operations on times, each as the left type, the operator and the right type."""
 _FIXED_ARGUMENTS: Final = {
     SORT_KEY: (1, f"'{COLLATOR}'"),
-    "date_trunc": (0, "'day'"),
     "printf": (0, "'%.15g'"),
 }
 """The functions that are supported with one literal only, and the position of that literal.
@@ -329,6 +328,16 @@ def _with_fixed_argument(node: Expression) -> tuple[Type, list[str]]:
     return result
 
 
+def _truncation(node: Expression) -> tuple[Type, list[str]]:
+    result, (unit, time) = _by_signature(node), node.operands
+    # For a shorter unit, DuckDB can optimize a comparison wrongly unless the time is a column.
+    units = "'day'" if time.type == INTERVAL else "'day' 'week' 'month' 'quarter' 'year'"
+    units += " 'hour' 'minute'" * (time.operator == "COLUMN" and time.type != INTERVAL)
+    if unit.operator != "STRING" or unit.value not in units.split():
+        raise UnsupportedExpression(f"the first argument of date_trunc must be one of {units}")
+    return result
+
+
 def _date_diff(node: Expression) -> tuple[Type, list[str]]:
     kind, (unit, *times) = _by_signature(node)
     return kind, [unit.lower() if node.operands[0].operator == "STRING" else unit, *times]
@@ -412,6 +421,7 @@ _RULES: Final[dict[str, Callable[[Expression], tuple[Type, list[str]]]]] = {
     "CASE": _case,
     "IS NULL": lambda node: (BOOLEAN, [node.operands[0].key]),
     **dict.fromkeys(["date_diff", "date_sub"], _date_diff),
+    "date_trunc": _truncation,
     "nullif": _nullif,
     "to_json": _document,
     **dict.fromkeys(_FIXED_ARGUMENTS, _with_fixed_argument),
