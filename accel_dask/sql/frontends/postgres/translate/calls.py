@@ -251,8 +251,8 @@ def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value 
         case "nullif", [first, second]:
             return _nullif(context, first, second)
         case "concat" | "concat_ws", [_, *_]:
-            strings = sql_list(_output_text(context, value) for value in arguments)
-            return Value(Sql("{}({})", name, strings), types.TEXT)
+            strings = tuple(_output_text(context, value) for value in arguments)
+            return Value(Sql("{}({})", name, sql_list(strings)), types.TEXT, pieces=strings)
         case "format", [pattern, *rest]:
             return _format(context, pattern.known("a format string"), rest)
         case "to_char", [value, pattern] if value.type.category == "N":

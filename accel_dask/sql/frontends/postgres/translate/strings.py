@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
+from string import punctuation
 from typing import Final
 
 from msgspec.structs import replace
@@ -115,15 +116,12 @@ def _like(
     operator: str, _: Context, text: Value, pattern: Value, escape: Value | None = None
 ) -> Value:
     words = ("NOT " if "!" in operator else "") + ("ILIKE" if "*" in operator else "LIKE")
-    if escape is None and pattern.text is not None and "\\" not in pattern.text:
+    escape = escape or constant("\\", types.TEXT)
+    symbol = str(escape.text)
+    # With ESCAPE, DuckDB matches each row instead of each value of a dictionary.
+    if len(symbol) == 1 and symbol in punctuation and not pattern.may_contain(symbol):
         return composed(f"({{0}} {words} {{1}})", types.BOOL, text, pattern)
-    return composed(
-        f"({{0}} {words} {{1}} ESCAPE {{2}})",
-        types.BOOL,
-        text,
-        pattern,
-        escape or constant("\\", types.TEXT),
-    )
+    return composed(f"({{0}} {words} {{1}} ESCAPE {{2}})", types.BOOL, text, pattern, escape)
 
 
 def _group_count(pattern: str) -> int:
@@ -288,9 +286,13 @@ def _substring(_: Context, text: Value, start: Value, length: Value | None = Non
 
 
 def _concatenated(context: Context, left: Value, right: Value) -> Value:
-    return composed(
-        "({0} || {1})", types.TEXT, *(convert(context, side, types.TEXT) for side in (left, right))
-    )
+    sides = [convert(context, side, types.TEXT) for side in (left, right)]
+    pieces = tuple(piece for side in sides for piece in side.pieces or [side])
+    return replace(composed("({0} || {1})", types.TEXT, *sides), pieces=pieces)
+
+
+def _in_letter_case(template: str, _: Context, text: Value) -> Value:
+    return replace(composed(template, types.TEXT, text), pieces=text.pieces or (text,))
 
 
 def _joined_arrays(context: Context, left: Value, right: Value) -> Value:
@@ -433,8 +435,9 @@ STRING_FUNCTIONS: Final = (
     *declare("||", "text text; text any; any text", _concatenated),
     *declare("||", "bytea bytea > bytea", "({0} || {1})"),
     *declare("|| array_cat", "array array", _joined_arrays),
-    *declare("lower md5", "text > text"),
-    *declare("upper", "text > text", "replace({call}, 'ẞ', 'ß')"),
+    *declare("md5", "text > text"),
+    *declare("lower", "text", partial(_in_letter_case, "lower({0})")),
+    *declare("upper", "text", partial(_in_letter_case, "replace(upper({0}), 'ẞ', 'ß')")),
     *declare("reverse", "text", _reversed),
     *declare("ltrim rtrim", "text > text", "{name}({0}, ' ')"),
     *declare("btrim", "text > text", "trim({0}, ' ')"),

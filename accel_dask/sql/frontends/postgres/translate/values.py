@@ -108,6 +108,8 @@ class Value(Struct, frozen=True):
 
     It is None for all other values.
     """
+    pieces: tuple[Value, ...] = ()
+    """The values whose characters make up this string, in any letter case, as in `'%' || $1`."""
     factors: tuple[Value, ...] = ()
     """The constants whose product is this integer, as in `60 * 60`."""
     nested: Value | None = None
@@ -132,6 +134,12 @@ class Value(Struct, frozen=True):
         return not (self.is_constant or isinstance(self.sql, ScalarQuery)) and contains(
             self.sql, Reference
         )
+
+    def may_contain(self, symbol: str) -> bool:
+        """Return whether this string might contain `symbol`, which must not be a letter."""
+        if self.pieces:
+            return any(one.may_contain(symbol) for one in self.pieces)
+        return self.text is None or symbol in self.text
 
     @property
     def is_volatile(self) -> bool:
