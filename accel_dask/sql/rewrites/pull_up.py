@@ -81,7 +81,8 @@ def pulled_up(
 
     DuckDB reads the tables of a CTE only once, unless the CTE is NOT MATERIALIZED. Such a CTE is
     pulled up into several SELECTs only if `repeats` is true, and so is a subquery of a SELECT with
-    `row_number`. Further `rules` can prepare a subquery for being pulled up.
+    `row_number`, or one whose WHERE has a subquery. Further `rules` can prepare a subquery for
+    being pulled up.
     """
     with suppress(QueryError):  # The new statement can exceed a limit of the gate.
         for _ in range(_MAX_SUBQUERIES):
@@ -115,7 +116,7 @@ def _alternatives(names: Names, rules: Sequence[Rule], repeats: bool) -> Iterato
                     yield (
                         _hoisted(select, body, names)
                         or _unsorted(select, body, names)
-                        or _edits(select, clause.this, body, names)
+                        or _edits(select, clause.this, body, names, repeats)
                     )
             for rule in rules:
                 with suppress(Unsafe):
@@ -202,14 +203,15 @@ def references(cte: exp.Expr | None, parsed: ParsedQuery) -> int:
     return sum(cte_of(table) is cte for table in parsed.find_all(exp.Table))
 
 
-def _only_wraps(node: exp.Expr, names: Names, depth: int = 0) -> bool:
+def _only_wraps(node: exp.Expr, names: Names, with_subqueries: bool, depth: int = 0) -> bool:
     """Return whether a source is a dataset, or only joins, filters and projects such sources."""
     body = body_of(node)
     if body is None or depth == _MAX_SUBQUERIES:
         return id(node) in names.scans
-    found = projection_of(body, names, lambda _, name: name, with_subqueries=True)
+    found = projection_of(body, names, lambda _, name: name, with_subqueries=with_subqueries)
     return found is not None and all(
-        _only_wraps(clause.this, names, depth + 1) for clause in clauses_of(body, "from_", "joins")
+        _only_wraps(clause.this, names, with_subqueries, depth + 1)
+        for clause in clauses_of(body, "from_", "joins")
     )
 
 
@@ -229,7 +231,9 @@ def replacing(node: exp.Expr, sql: str) -> Edit:
     return Edit(start=start, end=end, replacement=sql)
 
 
-def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -> list[Edit]:
+def _edits(
+    select: exp.Select, node: exp.Expr, body: exp.Select, names: Names, repeats: bool
+) -> list[Edit]:
     """Return the edits that pull up `body`, which is the source `node` of `select`."""
     bindings, text = names.bindings, numbered_text(names.parsed)
     scope, source = bindings.scopes[id(select)], bindings.sources[id(node)]
@@ -238,7 +242,10 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
     on = _left_join_condition(node) if is_optional else None
     require(not is_optional or (on and not is_join))
     require(has_only(select, *CLAUSES) and not opaque_part(select) and not is_part_of_name(select))
-    require(where_offset(select, text) and source.output.is_complete and _only_wraps(node, names))
+    # A subquery in WHERE might be that of a policy, which authorization has decided not to merge.
+    with_subqueries = repeats and not is_optional and not names.has_definitions
+    require(where_offset(select, text) and source.output.is_complete)
+    require(_only_wraps(node, names, with_subqueries))
     require(not any(join.args.get("method") for join in joins))
     require(not (is_join and joins) or _can_start_joins(select, node, body, names))
     require(all(id(key) in bindings.item_names for key in outer_sort_keys(select)))
@@ -254,8 +261,6 @@ def _edits(select: exp.Select, node: exp.Expr, body: exp.Select, names: Names) -
         table, column = owner.name if is_join else alias, owner.columns[name].spelling
         return Sql("{}.{}", identifier(table), identifier(column))
 
-    # The subquery might be that of a policy, which authorization has decided not to merge.
-    with_subqueries = not is_optional and not names.has_definitions
     found = projection_of(body, names, value_of, with_subqueries=with_subqueries)
     if found is None or len(found.values) != len(source.output.columns):
         raise Unsafe

@@ -7,6 +7,7 @@ import random
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 
 import duckdb
 import pytest
@@ -15,8 +16,10 @@ from query_results import without_rewrites
 from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.query_planner.binding import bound_statement
+from accel_dask.query_planner import binding
+from accel_dask.query_planner.binding import bound_statement, flattened
 from accel_dask.sql.frontends.duckdb.statement import Statement
+from accel_dask.sql.rewrites.pull_up import pulled_up
 
 pytestmark = pytest.mark.property
 
@@ -113,7 +116,11 @@ def result(relation: duckdb.DuckDBPyRelation) -> tuple[object, ...]:
 
 
 @pytest.mark.parametrize("has_definitions", [True, False])
-def test_random_statements_give_duckdbs_results(world: SpreadWorld, has_definitions: bool) -> None:
+def test_random_statements_give_duckdbs_results(
+    world: SpreadWorld, has_definitions: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Also test the merges that are otherwise used only if a rollup is read.
+    monkeypatch.setattr(binding, "pulled_up", partial(pulled_up, repeats=not has_definitions))
     world = replace(world, context=replace(world.context, has_definitions=has_definitions))
     rng, pulled = random.Random(1), 0
     for sql in (random_statement(rng) for _ in range(COUNT)):
@@ -180,6 +187,9 @@ def test_uncorrelated_filter_is_pulled_up_unless_it_might_be_a_policy(
     world: SpreadWorld, condition: str, remaining: int
 ) -> None:
     sql = f"SELECT sum(a) FROM (SELECT a FROM t WHERE {condition}) s"
-    assert selects(world, sql) == 3
-    world = replace(world, context=replace(world.context, has_definitions=False))
-    assert selects(world, sql) == remaining
+    for has_definitions, expected in ((True, 3), (False, remaining)):
+        context = replace(world.context, has_definitions=has_definitions)
+        names = bound_statement(Statement(sql), context)
+        # Without a rollup, remote executors filter more rows if they run the whole wrapper.
+        assert len(names.parsed.find_all(exp.Select)) == 3
+        assert len(flattened(names, context).parsed.find_all(exp.Select)) == expected
