@@ -225,17 +225,15 @@ def _nullif(context: Context, first: Value, second: Value) -> Value:
         first = convert(context, first, types.FLOAT8 if is_mixed else kind)
     if first.type == types.VARCHAR:
         first = replace(first, type=types.TEXT)
-    # An optional date parameter must stay a constant, so that it prunes shards. A word such
-    # as 'all' must not, because its cast could fail in a branch that is never evaluated.
-    if right.text == "" and first.text and first.text.startswith(tuple("0123456789")):
-        return first
     template = (
         "nullif({0}, {1})"
         if first.sql == left.sql
         else "CASE WHEN {0} = {1} THEN NULL ELSE {2} END"
     )
     is_zero = right.type.category == "N" and float(right.text or 1) == 0
-    return replace(composed(template, first.type, left, right, first), is_never_zero=is_zero)
+    value = composed(template, first.type, left, right, first)
+    text = first.text if right.type.category == "S" and right.text == "" else None
+    return replace(value, is_never_zero=is_zero, constant_text=text)
 
 
 def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:

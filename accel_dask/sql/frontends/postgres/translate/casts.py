@@ -25,6 +25,7 @@ from accel_dask.sql.frontends.postgres.translate.system import (
 from accel_dask.sql.frontends.postgres.translate.values import (
     Value,
     array,
+    as_iso_time,
     cast,
     composed,
     constant,
@@ -547,9 +548,7 @@ def _to_numeric(value: Value) -> Value:
 def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
     source = value.type
     if source.category == "S":
-        if to == types.TIMESTAMPTZ and context.zone != "UTC":
-            return None
-        return _duckdb_cast(value, to) if to == types.TIME else _parsed_datetime(value, to)
+        return _string_to_datetime(context, value, to)
     if source not in _PROMOTIONS[1]:
         return None
     if to == types.TIMESTAMPTZ:
@@ -562,6 +561,15 @@ def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
     if source == types.TIMESTAMPTZ and (context.zone != "UTC" or to == types.TIME):
         return convert(context, in_zone(value, context.zone), to)
     return _duckdb_cast(value, to)
+
+
+def _string_to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
+    if to == types.TIME:
+        return _duckdb_cast(value, to)
+    if (text := value.constant_text) and as_iso_time(text).type == types.TIMESTAMP:
+        return constant(text, to, context.zone)  # Only a constant prunes shards.
+    is_local = to == types.TIMESTAMPTZ and context.zone != "UTC"
+    return None if is_local else _parsed_datetime(value, to)
 
 
 def _parsed_datetime(text: Value, to: PgType) -> Value:

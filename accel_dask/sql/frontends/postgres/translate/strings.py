@@ -117,6 +117,8 @@ def _like(
 ) -> Value:
     words = ("NOT " if "!" in operator else "") + ("ILIKE" if "*" in operator else "LIKE")
     escape = escape or constant("\\", types.TEXT)
+    if escape.is_constant and escape.text is None:
+        return null(types.BOOL)
     symbol = str(escape.text)
     # With ESCAPE, DuckDB matches each row instead of each value of a dictionary.
     if len(symbol) == 1 and symbol in punctuation and not pattern.may_contain(symbol):

@@ -6,6 +6,7 @@ import datetime as dt
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from itertools import islice
 from typing import Final
@@ -13,7 +14,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from accel_dask.errors import TextLimit
+from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.sql.compose import Sql, concatenated, excerpt, listed, number, string
 from accel_dask.sql.frontends.constructs import (
     Aggregate,
@@ -107,6 +108,11 @@ class Value(Struct, frozen=True):
     """The local date, or local timestamp at midnight, from which this timestamptz was converted.
 
     It is None for all other values.
+    """
+    constant_text: str | None = None
+    """The value of `nullif('x', '')`, which is how applications pass an optional parameter.
+
+    It does not count as a constant, because a cast of it must not fail unless it is evaluated.
     """
     pieces: tuple[Value, ...] = ()
     """The values whose characters make up this string, in any letter case, as in `'%' || $1`."""
@@ -296,6 +302,15 @@ def numeric_literal(text: str) -> Value:
 def negated(digits: str) -> Value:
     """Return an untyped constant whose text is `digits` with a minus sign."""
     return constant(f"-{digits}", types.UNKNOWN)
+
+
+@traceable
+def as_iso_time(text: str) -> Value:
+    """Return `text` as a timestamp if it is a valid time in ISO format, and else as a string."""
+    with suppress(InvalidQuery):
+        if _ISO.fullmatch(text):
+            return constant(text, types.TIMESTAMP)
+    return constant(text, types.TEXT)
 
 
 @traceable
