@@ -16,14 +16,14 @@ import sys
 import threading
 from dataclasses import replace
 
-# Arrow reads this variable on import. Its own allocator would keep a second heap, whose huge pages
-# stay in memory for a few small buffers.
+# Arrow reads this variable on import. Its own allocator would keep a second heap.
 os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
 
 from accel_dask.config import load_settings
 from accel_dask.errors import AccelError
 from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
+from accel_dask.system.heap import disable_huge_pages
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.logs import configure_logging
 from accel_dask.system.reloading import reload_on_sighup
@@ -88,6 +88,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     # Flight sends the traceback of a handler's exception to the client, so suppress tracebacks.
     sys.tracebacklimit = 0
+    disable_huge_pages()
     if is_on(Speedup.SHORT_SWITCHES):
         # Many threads need the GIL for only a few microseconds each.
         sys.setswitchinterval(0.0005)

@@ -9,6 +9,7 @@ from typing import Final
 TRIM_MS: Final = 30_000
 """How often a long-running process should call `trim_heap`."""
 _M_ARENA_MAX: Final = -8
+_PR_SET_THP_DISABLE: Final = 41
 
 
 def trim_heap() -> None:
@@ -26,3 +27,13 @@ def share_one_arena() -> None:
     """
     with suppress(AttributeError, OSError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+
+
+def disable_huge_pages() -> None:
+    """Disable transparent huge pages for this process. Call this when the process starts.
+
+    If Linux or an allocator chooses huge pages, a small buffer keeps a whole page of 2 MiB in
+    memory. Linux also rebuilds huge pages in the background, which undoes the release of memory.
+    """
+    with suppress(AttributeError, OSError):
+        ctypes.CDLL(None).prctl(_PR_SET_THP_DISABLE, *map(ctypes.c_ulong, (1, 0, 0, 0)))
