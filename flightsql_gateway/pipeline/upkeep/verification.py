@@ -229,7 +229,9 @@ class Verifier:
         ties = tie_queries(names)
         how = self._compare(query, found, expectation_of(names, found.column_names, ties), table)
         # Finding ties costs more than the statement, so it is done only to explain a difference.
-        if how and any(self._may_have_rows(query, sql, table) for sql in {*ties.values()}):
+        # It is not needed if the reference itself has varied.
+        has_ties = (self._may_have_rows(query, sql, table) for sql in {*ties.values()})
+        if ties and (how is None or (how and any(has_ties))):
             return self._compare(query, found, expectation_of(names, found.column_names), table)
         return how
 

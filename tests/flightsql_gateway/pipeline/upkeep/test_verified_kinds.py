@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from datetime import datetime, timedelta
-from itertools import product
+from itertools import cycle, product
 from unittest.mock import patch
 
 import pyarrow as pa
@@ -81,3 +81,12 @@ def test_other_first_row_is_a_mismatch_only_without_ties(
         wrong = with_wrong_value(site.table(ADMIN, sql), 0)
     query, plan = note.call_args.args
     assert verification._outcome(verifier._difference(query, wrong, plan, table)) == outcome
+
+
+def test_other_columns_are_compared_if_the_chosen_row_varies(site: AccessSite) -> None:
+    verifier, table = site.app.pipeline.verifier, site.app.pipeline.routing.current()
+    with patch.object(verifier, "note") as note:
+        right = site.table(ADMIN, "SELECT count(*), arg_min(price, quantity) FROM sales")
+    query, plan = note.call_args.args
+    with patch.object(verifier, "_rows", side_effect=cycle([right, with_wrong_value(right, 1)])):
+        assert verifier._difference(query, with_wrong_value(right, 0), plan, table)
