@@ -77,7 +77,8 @@ def expectation_of(
     if any(_is_open_construct(node, tree) for node in nodes):
         return None
     result = bound.columns_of(tree)
-    statement = _Statement(tree, _items(tree, len(names)), result.order_names * result.are_all)
+    order_names = result.order_names if result.are_all else ()
+    statement = _Statement(tree, _items(tree, len(names)), order_names)
     open_items = _open_items(statement, [call for call in calls if not _is_exact(call, bound)])
     if open_items is None:
         return None

@@ -37,11 +37,12 @@ def tie_queries(names: Names) -> dict[int, str]:
     """
     text, found = SplicedText(names.parsed, ()), dict[int, str]()
     for select in names.parsed.find_all(exp.Select):
-        scope = SelectScope(select, names)
+        if not _can_run_alone(scope := SelectScope(select, names)):
+            continue
         with suppress(NotMergeable):
             for node, keys in _choices(scope):
                 known = [text.cut(*span_of(key, text)) for key in keys if _is_input(key, scope)]
-                if known and _can_run_alone(scope):
+                if known:
                     found[id(node)] = _tie_query(select, known, text)
     return found
 

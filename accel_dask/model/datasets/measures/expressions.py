@@ -330,11 +330,15 @@ def _with_fixed_argument(node: Expression) -> tuple[Type, list[str]]:
 
 def _truncation(node: Expression) -> tuple[Type, list[str]]:
     result, (unit, time) = _by_signature(node), node.operands
-    # For a shorter unit, DuckDB can optimize a comparison wrongly unless the time is a column.
-    units = "'day'" if time.type == INTERVAL else "'day' 'week' 'month' 'quarter' 'year'"
-    units += " 'hour' 'minute'" * (time.operator == "COLUMN" and time.type != INTERVAL)
-    if unit.operator != "STRING" or unit.value not in units.split():
-        raise UnsupportedExpression(f"the first argument of date_trunc must be one of {units}")
+    units = ["'day'"]
+    if time.type != INTERVAL:
+        units += "'week'", "'month'", "'quarter'", "'year'"
+        # For a shorter unit, DuckDB can optimize a comparison wrongly unless the time is a column.
+        if time.operator == "COLUMN":
+            units += "'hour'", "'minute'"
+    if unit.operator != "STRING" or unit.value not in units:
+        listed = " ".join(units)
+        raise UnsupportedExpression(f"the first argument of date_trunc must be one of {listed}")
     return result
 
 
