@@ -10,9 +10,10 @@ from __future__ import annotations
 import logging
 import random
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary, ref
 
@@ -314,20 +315,22 @@ class WorkloadSampler:
             )
 
     def _reports(self) -> list[WorkloadReport]:
+        """Report the costliest requirement of each dataset, then the second, while they fit."""
+        ranks, ranked = Counter[DatasetId](), []
+        for (dataset, _), count in sorted(
+            self._counts.items(), key=lambda one: (-one[1].scan_cpu_ms, -one[1].queries)
+        ):
+            ranks[dataset] += 1
+            ranked.append((ranks[dataset], dataset, count))
+        ranked.sort(key=itemgetter(0))
+        fitting = fitting_count((count.requirement for *_, count in ranked), MAX_REPORTED)
         counts: dict[DatasetId, list[RequirementCount]] = {dataset: [] for dataset in self._read}
-        for (dataset, _), count in self._counts.items():
+        for _, dataset, count in ranked[:fitting]:
             counts.setdefault(dataset, []).append(count)
-        each = max(1, MAX_REPORTED // len(counts))
-
-        def costliest(own: list[RequirementCount]) -> tuple[RequirementCount, ...]:
-            own = [count for count in own if count.requirement.entries <= each]
-            own.sort(key=lambda count: (-count.scan_cpu_ms, -count.queries))
-            return tuple(own[: fitting_count((count.requirement for count in own), each)])
-
         return [
             WorkloadReport(
                 dataset_id=dataset,
-                counts=costliest(own),
+                counts=tuple(own),
                 read=frozenset(self._read.get(dataset, ())),
             )
             for dataset, own in list(counts.items())[:MAX_REPORTED]

@@ -222,3 +222,18 @@ def test_long_requirements_count_as_several_entries(monkeypatch: pytest.MonkeyPa
         counter.ran(plan(sums(25, first)), 20)
     (report,) = reported(counter)
     assert [count.requirement.entries for count in report.counts] == [2, 2]
+
+
+def test_long_requirement_is_reported_beside_other_datasets(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("flightsql_gateway.observability.workload.MAX_REPORTED", 3)
+    counter = WorkloadSampler(cpu_time=float)
+    for first in range(4):
+        counter.ran(plan(sums(25, first)), 20)
+    counter.ran(plan(sums(1), RIVAL), 1)
+    entries = {
+        report.dataset_id: [count.requirement.entries for count in report.counts]
+        for report in reported(counter)
+    }
+    assert entries == {ACME: [2], RIVAL: [1]}
