@@ -41,7 +41,7 @@ from accel_dask.query_planner.distribute.partitioning import (
     Reads,
     check_repeatable,
 )
-from accel_dask.sql.bind.identity import identity
+from accel_dask.sql.bind.identity import identity, may_add_keys
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import calls_in
@@ -231,6 +231,9 @@ class BlockReader:
         self._check_columns(block.scope, parts)
         if any(not _is_equi_join(join, block.scope) for join in select.args.get("joins") or ()):
             raise NotMergeable("a join has no equality condition, so its result can be very large")
+        if may_add_keys(block.scope):
+            # The key for a struct's field is the whole struct, but executors would send the field.
+            raise NotMergeable("HAVING might add a key to GROUP BY ALL")
         block.kind = BlockKind.SOURCE
         return block
 

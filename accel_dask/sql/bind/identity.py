@@ -49,8 +49,8 @@ def may_add_keys(scope: SelectScope, *, trusts_keys: bool = True) -> bool:
     def is_key(node: exp.Expr, item: exp.Expr) -> bool:
         if not same_expression(node, item, scope) or any(map(scope.names_other_item, node.walk())):
             return False
-        if not called(node) or isinstance(node, exp.Connector):
-            return type(node) is exp.Column
+        if isinstance(node, exp.Connector) or not (called(node) or type(node) is exp.Column):
+            return False
         own = notation(node, scope)
         return own is not None and own == notation(item, scope)
 
@@ -63,9 +63,14 @@ def notation(node: exp.Expr, scope: SelectScope) -> str | None:
     """Return the notation by which DuckDB recognizes the key of a grouping set, if it is known.
 
     `x::INT` and `x::INT4` have one `identity`, but are two keys, each of which is NULL in different
-    rows. Conversely, `ifnull(x, 0)` and `coalesce(x, 0)` are one key.
+    rows. Conversely, `ifnull(x, 0)` and `coalesce(x, 0)` are one key. The letter case of a struct
+    field matters, but that of a column does not.
     """
-    return derived_name(node, scope.names.parsed, lambda column: repr(identity(column, scope)))
+
+    def name(column: exp.Column) -> str:
+        return repr((identity(column, scope), scope.written_fields(column)))
+
+    return derived_name(node, scope.names.parsed, name)
 
 
 def _symbols(root: exp.Expr, scope: SelectScope) -> Iterator[Hashable]:

@@ -271,6 +271,11 @@ class SelectScope:
         found = joined.unqualified(key[1]) if key and not key[0] and joined else None
         return (found[0].name, found[1]) if found else key
 
+    def written_fields(self, column: exp.Column) -> list[str]:
+        """Return the names of the struct fields in `column`, in the letter case of the query."""
+        field = None if self._all.key_of(column) else self._all.field_of(column)
+        return [part.name for part in column.parts[-len(field.path) :]] if field else []
+
     def _resolve(self, column: exp.Column) -> Key | None:
         key = self._all.key_of(column)
         if key is not None:

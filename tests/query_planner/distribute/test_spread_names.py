@@ -80,6 +80,20 @@ def test_struct_field_is_not_confused_with_table_column(
     check(worlds, sql)
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select air.carrier, count(*) from pairs group by all having air.carrier > 0",
+        "select air.carrier, count(*) from pairs group by all having air.CARRIER > 0",
+        "select abs(air.carrier), count(*) from pairs group by all having abs(air.CARRIER) > 0",
+        "select count(*), n is null from pairs group by all having air.carrier > 0",
+        "select air.carrier, air.CARRIER, count(*) from pairs group by rollup (1, 2)",
+    ],
+)
+def test_struct_field_forms_the_same_groups(worlds: list[SpreadWorld], sql: str) -> None:
+    check(worlds, sql)
+
+
 ROWS = """
 select n as f, count(f) from pairs f group by n
 select n as f, f is null as missing from pairs f
