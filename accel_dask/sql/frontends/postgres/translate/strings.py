@@ -35,6 +35,8 @@ from accel_dask.sql.types import VARCHAR, Type
 
 _PLAIN_FIELDS: Final = frozenset(["BIGINT", "BOOLEAN", "INTEGER", "SMALLINT", "VARCHAR"])
 """The DuckDB types whose cast to text gives the same string as their conversion to JSON."""
+_LOWERED_TO_ASCII: Final = "\N{LATIN CAPITAL LETTER I WITH DOT ABOVE}\N{KELVIN SIGN}"
+"""Without ESCAPE, DuckDB 2.0.1's ILIKE does not match these letters with a column of ASCII."""
 _PIECE: Final = re.compile(r"\\.|\[:\w+:\]|\[\^?\]?|\(\?.|.", re.DOTALL)
 _CLASSES: Final = {
     r"\w": r"\pL\p{Nd}_", r"\d": "0-9", r"\s": r"\s\v", "[:alpha:]": r"\pL", "[:digit:]": "0-9",
@@ -117,11 +119,11 @@ def _like(
 ) -> Value:
     words = ("NOT " if "!" in operator else "") + ("ILIKE" if "*" in operator else "LIKE")
     escape = escape or constant("\\", types.TEXT)
-    if escape.is_constant and escape.text is None:
-        return null(types.BOOL)
-    symbol = str(escape.text)
+    if (symbol := escape.known("an escape character")) is None:
+        return composed(f"({{0}} {words} ({{1}} || {{2}}))", types.BOOL, text, pattern, escape)
     # With ESCAPE, DuckDB matches each row instead of each value of a dictionary.
-    if len(symbol) == 1 and symbol in punctuation and not pattern.may_contain(symbol):
+    special = symbol + (_LOWERED_TO_ASCII if "*" in operator else "")
+    if len(symbol) == 1 and symbol in punctuation and not any(map(pattern.may_contain, special)):
         return composed(f"({{0}} {words} {{1}})", types.BOOL, text, pattern)
     return composed(f"({{0}} {words} {{1}} ESCAPE {{2}})", types.BOOL, text, pattern, escape)
 

@@ -142,7 +142,7 @@ class Value(Struct, frozen=True):
         )
 
     def may_contain(self, symbol: str) -> bool:
-        """Return whether this string might contain `symbol`, which must not be a letter."""
+        """Return whether this string might contain `symbol`, ignoring changes of letter case."""
         if self.pieces:
             return any(one.may_contain(symbol) for one in self.pieces)
         return self.text is None or symbol in self.text
