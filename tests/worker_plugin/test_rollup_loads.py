@@ -343,6 +343,15 @@ def test_keys_are_counted_closely_in_any_order(value: str) -> None:
     assert count == pytest.approx(exact, rel=0.08)
 
 
+def test_booleans_and_empty_columns_have_few_values() -> None:
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        connection.execute(
+            "CREATE TABLE data AS SELECT i > 5 AS b, NULL::INT n FROM range(99) t(i)"
+        )
+        columns = [Column(name="b", type="BOOLEAN"), Column(name="n", type="INTEGER")]
+        assert distinct_values(connection, columns) == (2, 1)
+
+
 def test_sample_gives_distinct_counts_and_dependencies() -> None:
     with duckdb.connect(config={"threads": "1"}) as connection:
         connection.execute(

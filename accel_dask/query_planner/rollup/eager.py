@@ -74,8 +74,7 @@ class _Rewrite(NamedTuple):
     def pays(self, cost: _Cost, scan: Scan, arguments: Arguments) -> bool:
         """Return whether the statistics predict few enough groups for the rows that pass WHERE."""
         columns, values = scan.route.columns, arguments.values
-        known = zip(columns, scan.route.distinct_values, strict=True)
-        counts = [n or (2 if column.type == "BOOLEAN" else math.inf) for column, n in known]
+        counts = [count or math.inf for count in scan.route.distinct_values]
         shares = {n: Period(scan, n, limits, values).share for n, limits in self.limits.items()}
         rows = (scan.rows or 0) * min(shares.values(), default=1)
         selects = self.select, *[one.names.parsed.tree for _, one, _ in arguments.filters]

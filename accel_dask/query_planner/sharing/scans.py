@@ -87,8 +87,7 @@ def _distinct_values(scan: Scan, name: str, grain: str) -> float:
     index = next((n for n, column in enumerate(route.columns) if column.name == name), None)
     if index is None:
         return math.inf
-    known = route.distinct_values[index] if route.distinct_values else 0
-    count = known or (3 if route.columns[index].type == "BOOLEAN" else math.inf)
+    count = (route.distinct_values and route.distinct_values[index]) or math.inf
     times = typical_range(route, index, [_largest_shard(scan)]) if grain else None
     return min(count, (times[1] - times[0]) / SECOND / GRAIN_SECONDS[grain] + 1) if times else count
 

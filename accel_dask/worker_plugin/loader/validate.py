@@ -98,12 +98,16 @@ def distinct_values(
 
     DuckDB maintains these estimates while rows are inserted, so no scan is needed.
     """
-    estimates = ", ".join(
-        "0"
-        if Type.of(c.type).parts
-        else f"TRY_CAST(stats({quoted(c.name)}).approx_unique AS BIGINT)"
-        for c in columns
-    )
+
+    def estimate(column: Column) -> str:
+        if Type.of(column.type).parts:
+            return "0"
+        # DuckDB has no estimate for a boolean, or for a column that is always NULL.
+        stats = f"stats({quoted(column.name)})"
+        count = "2" if column.type == "BOOLEAN" else f"TRY_CAST({stats}.approx_unique AS BIGINT)"
+        return f"CASE WHEN TRY_CAST({stats}.has_no_null AS BOOLEAN) THEN {count} ELSE 1 END"
+
+    estimates = ", ".join(map(estimate, columns))
     found = connection.execute(f"SELECT {estimates} FROM main.data LIMIT 1").fetchall()  # noqa: S608
     return tuple(count or 0 for row in found for count in row)
 
