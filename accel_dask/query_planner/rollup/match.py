@@ -26,6 +26,7 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.measures import expressions
 from accel_dask.model.datasets.measures.bitmaps import (
     BITMAP,
@@ -518,12 +519,16 @@ class RollupMatch:
         return Edit(start=start, end=end, replacement=new)
 
     def _over_periods(self, row: Function, call: exp.Expr, suffix: str, fact: Fact) -> str | None:
-        """Like `_over_measures`, but evaluate periods and parameters for each rollup row."""
+        """Like `_over_measures`, but evaluate some conditions for each rollup row.
+
+        No measure can store a period, a parameter, or a condition that also reads a joined table.
+        """
         cases = [case for case in call.find_all(exp.Case) if case.this is None]
         nodes, periods = [*_around_parameters(call)], dict[int, str]()
         for condition in (arm.this for case in cases for arm in case.args["ifs"]):
-            names = (self._own_column(one, fact) for one in condition.find_all(exp.Column))
-            if any(name and self.times.grains(name) for name in names):
+            names = [self._own_column(one, fact) for one in condition.find_all(exp.Column)]
+            is_mixed = len({not name or bool(attribute_of(name)) for name in names}) > 1
+            if is_mixed or any(name and self.times.grains(name) for name in names):
                 nodes.append(condition)
         for node in nodes:
             self._check_inside(node, fact)
