@@ -524,6 +524,29 @@ def test_estimates_are_close_and_learn_correlations() -> None:
         assert math.isclose(taught.fraction(of(wide)), actual(wide), rel_tol=0.05)
 
 
+@pytest.mark.parametrize(
+    ("other", "error"), [("day + (hash(i) % 30)::INT", 1.1), ("day - (hash(i) % 9000)::INT", 1.5)]
+)
+def test_size_with_two_dates_follows_their_ranges(other: str, error: float) -> None:
+    with duckdb.connect() as plain:
+        plain.execute(
+            f"CREATE TABLE t AS SELECT DATE '2024-01-01' + (i // 1000)::INT AS day, "
+            f"{other} AS other FROM range(500000) r(i)"
+        )
+        groups = len(plain.sql("SELECT DISTINCT day, other FROM t"))
+        ((days, others),) = plain.sql("SELECT count(DISTINCT COLUMNS(*)) FROM t").fetchall()
+    distinct = {"day": days, "other": others}
+    seconds = {name: 86_400.0 * (count - 1) for name, count in distinct.items()}
+    model = Sizes((), 500_000, 1, [ShardProfile(500_000, distinct, seconds)])
+    estimate = 500_000 * model.fraction(frozenset(map(Dimension, distinct)))
+    assert groups / error < estimate < groups * error
+
+
+def test_function_that_returns_a_boolean_has_two_values() -> None:
+    dimensions = requirement("starts_with(payload, 'a'), channel").dimensions
+    assert sizes().fraction(dimensions) * ROWS == pytest.approx(8)
+
+
 CITY, NATION = (f"customers[id = customer].{name}" for name in ("city", "nation"))
 
 

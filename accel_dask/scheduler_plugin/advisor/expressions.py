@@ -15,6 +15,8 @@ from accel_dask.model.datasets.measures.syntax import (
     Expression,
     parse_expression,
 )
+from accel_dask.sql.functions.table import names_where
+from accel_dask.sql.types import BOOLEAN
 
 _ASSUMED_VALUES: Final = 20
 """The assumed number of values of a JSON field or a similar expression.
@@ -24,7 +26,7 @@ because only a rollup that is built can correct it.
 """
 _CONDITIONS: Final = frozenset([
     "=", "<>", "<", "<=", ">", ">=", "AND", "BETWEEN", "ILIKE", "IN", "IS NULL", "LIKE", "NOT",
-    "OR",
+    "OR", "GLOB", *names_where(lambda row: row.returns == BOOLEAN),
 ])  # fmt: skip
 
 _parsed = lru_cache(maxsize=4096)(parse_expression)

@@ -53,6 +53,7 @@ _SPARSE_BITS: Final = 100
 _MIN_KEY_FRACTION: Final = 0.01
 """A column might identify an entity such as a visit if it has this many values for each row."""
 _KEY_MARGIN: Final = 1.1
+_MIN_SPREAD_SECONDS: Final = 10 * 86_400
 _MIN_REDUCTION: Final = 5
 """An expression becomes a dimension only if its columns have this many times as many values."""
 
@@ -79,13 +80,28 @@ class ShardProfile:
             return distinct
         return min(distinct, seconds / GRAIN_SECONDS[dimension.grain] + 1)
 
+    def combinations(self, dimensions: Iterable[Dimension]) -> float:
+        """Estimate how many combinations of values `dimensions` can have in the shard.
+
+        The times of a row are assumed to be close, as the dates of an order and its delivery are.
+        Their distance then varies by about as much as the lengths of their ranges differ.
+        """
+        product, first = 1.0, 0.0
+        for one in sorted(dimensions, key=lambda one: (-self.values(one), one.column)):
+            values, seconds = self.values(one), self.seconds.get(one.column)
+            if first and seconds:
+                spread = max(abs(seconds - first), _MIN_SPREAD_SECONDS)
+                values = min(values, values * spread / seconds + 1)
+            product, first = product * values, first or seconds or 0.0
+        return product
+
 
 class Sizes:
     """Estimates the size of any rollup of one dataset.
 
-    Dimensions are assumed to be independent and uniformly distributed. This assumption tends to
-    overestimate the size. Once a rollup is built, its measured size is used to correct the
-    estimates for similar rollups.
+    Apart from times, dimensions are assumed to be independent and uniformly distributed. This
+    assumption tends to overestimate the size. Once a rollup is built, its measured size is used to
+    correct the estimates for similar rollups.
     """
 
     def __init__(
@@ -230,7 +246,7 @@ class Sizes:
         groups, own = 0.0, [one for one in dimensions if not attribute_of(one.column)]
         joined = self.tables.combinations(dimensions)
         for shard in self.profiles:
-            possible = math.prod(float(shard.values(one)) for one in own)
+            possible = shard.combinations(own)
             possible *= math.prod(one.within(shard.rows, shard.distinct) for one in joined)
             possible = max(1.0, factor * possible)
             # This is the expected number of groups that receive at least one of the rows.
@@ -255,7 +271,6 @@ def sizes_of(view: ClusterView, epoch: Epoch) -> Sizes:
 
 def _profile(replica: Replica, columns: Sequence[Column]) -> ShardProfile:
     counts = dict(zip((c.name for c in columns), replica.distinct_values, strict=False))
-    counts |= {column.name: 2 for column in columns if column.type == "BOOLEAN"}
     distinct = {name: count for name, count in counts.items() if count}
     for stats in replica.stats:
         if stats.null_count == replica.rows:
