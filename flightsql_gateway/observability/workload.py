@@ -13,7 +13,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary, ref
 
@@ -63,13 +63,14 @@ _MAX_QUEUED: Final = 64
 _STALE_SECONDS: Final = 600.0
 """A report is discarded if the master has not collected it within this time."""
 _MAX_COMBINATIONS: Final = 32
-"""The number of combinations of filters for which a statement's requirements are kept."""
+"""The number of combinations of filters and epochs for which a statement's requirements are kept."""
 RECURRING_ROUNDS: Final = 3
 """A condition can become a dimension once its constant has occurred in this many rounds.
 
 The value of a slider or a search field is the same for all tiles of a page, but rarely recurs.
 """
 _MAX_CONSTANTS: Final = 1024
+_EPOCH: Final = attrgetter("epoch")
 
 _Filtered = frozenset[tuple[int, str]]
 _Requirements = tuple[TableRequirement, ...]
@@ -79,6 +80,8 @@ class _Variant(NamedTuple):
     """What the requirements of a run depend on, apart from its compiled statement."""
 
     filtered: _Filtered
+    epochs: tuple[int, ...]
+    """The epochs that the run has read. Their statistics determine the bounds of bitmaps."""
     constants: tuple[tuple[int, str], ...]
     """The number and the value of each parameter that has a recurring constant."""
 
@@ -92,6 +95,7 @@ class _Analysis(NamedTuple):
 class _Run(NamedTuple):
     statement: ref[Names]
     filtered: _Filtered
+    epochs: tuple[int, ...]
     values: Sequence[str]
     cpu_ms: float
     rollups: tuple[tuple[DatasetId, str], ...]
@@ -144,7 +148,7 @@ class _TenantQueries:
         recurring = [
             (n, run.values[n]) for n, one in columns if self.is_recurring(one, run.values[n])
         ]
-        return _Variant(run.filtered, tuple(recurring))
+        return _Variant(run.filtered, run.epochs, tuple(recurring))
 
     def take_earned_seconds(self) -> float:
         """Return the CPU seconds added to the analysis budget since the last call."""
@@ -187,8 +191,9 @@ class WorkloadSampler:
         if is_large and plan.statement is not None and len(plan.sql) <= MAX_LENGTH:
             queries = self._tenants[plan.tenant]
             queue = queries.others if rollups else queries.scans
+            epochs = tuple(map(_EPOCH, plan.datasets))
             queue.runs.append(
-                _Run(ref(plan.statement), plan.filtered, plan.values, cpu_ms, rollups)
+                _Run(ref(plan.statement), plan.filtered, epochs, plan.values, cpu_ms, rollups)
             )
             queue.count += 1
             queue.unpaid_ms += cpu_ms

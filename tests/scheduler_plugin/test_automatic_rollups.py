@@ -202,6 +202,17 @@ def test_column_with_few_or_sparse_values_is_counted_as_a_dimension(
     assert (rollup.dimensions, measure in rollup.measures) == (dimensions, len(dimensions) == 1)
 
 
+def test_bitmaps_follow_a_growing_key() -> None:
+    site = Site()
+    old, new = (f"bitstring_agg(customer, 0, {highest})" for highest in (524_287, 655_359))
+    site.run([requirement(DAY, old), requirement("channel", old)], steps=5, seconds=20)
+    site.builds.clear()
+    site.run([requirement(DAY, new)], steps=5, seconds=20)
+    assert site.serving(requirement(DAY, new))
+    assert site.serving(requirement("channel", new))
+    assert not any(old in one.measures for one in (*site.builds, *site.rollups))
+
+
 def test_percentile_needs_a_smaller_rollup_than_a_sum() -> None:
     wanted, sums, medians = requirement(f"{DAY}, product, status"), Site(), Site()
     sums.run([wanted], steps=5)

@@ -9,10 +9,11 @@ The functions in this module have no side effects.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from accel_dask.model.datasets.measures.bitmaps import Bitmap, bitmaps_in
 from accel_dask.model.rollup_workload import Demand, RequirementCount, RollupLedger, fitting_count
 
 HALF_LIFE_NS: Final = 3600 * 1_000_000_000
@@ -44,9 +45,11 @@ def with_counts(
     `rows` is the number of rows in the dataset.
     """
     decay = 0.5 ** (max(0, now_ns - ledger.at_ns) / HALF_LIFE_NS)
+    current = _with_bounds_of(counts)
     demands = {
-        demand.requirement: replace(
+        current(demand.requirement): replace(
             demand,
+            requirement=current(demand.requirement),
             queries=demand.queries * decay,
             assumed=demand.assumed * decay,
             firsts=demand.firsts * decay,
@@ -55,16 +58,15 @@ def with_counts(
         if demand.queries * decay >= _MIN_DEMAND
     }
     for count in counts:
-        known = demands.pop(count.requirement, None) or Demand(
-            count.requirement, 0.0, 0.0, since_ns=now_ns
-        )
+        requirement = current(count.requirement)
+        known = demands.pop(requirement, None) or Demand(requirement, 0.0, 0.0, since_ns=now_ns)
         scan_ms = known.scan_ms
         # If a rollup serves most of these queries, ignore the cost of the remaining scans. Those
         # scans are atypical, for example because they cover short periods.
         if count.scans and (count.scans >= count.queries or not scan_ms):
             weight = known.queries if scan_ms else 0.0
             scan_ms = (scan_ms * weight + count.scan_cpu_ms) / (weight + count.scans)
-        demands[count.requirement] = replace(
+        demands[requirement] = replace(
             known,
             queries=known.queries + count.queries,
             scan_ms=scan_ms,
@@ -72,6 +74,28 @@ def with_counts(
             firsts=known.firsts + count.firsts,
         )
     return _trimmed(list(demands.values()), rows)
+
+
+def _with_bounds_of(
+    counts: Sequence[RequirementCount],
+) -> Callable[[RollupRequirement], RollupRequirement]:
+    """Return a function that gives each bitmap the bounds that its key has in `counts`.
+
+    Once a key has grown, a bitmap with its earlier bounds cannot be built.
+    """
+
+    def bounded(requirement: RollupRequirement) -> list[tuple[str, Bitmap]]:
+        return [pair for pair in bitmaps_in(requirement.measures).items() if pair[1].values]
+
+    reported = (pair for count in counts for pair in bounded(count.requirement))
+    latest = {one.argument: text for text, one in sorted(reported, key=lambda x: x[1].values.stop)}
+
+    def current(requirement: RollupRequirement) -> RollupRequirement:
+        moved = {text: latest.get(one.argument, text) for text, one in bounded(requirement)}
+        measures = requirement.measures.difference(moved).union(moved.values())
+        return replace(requirement, measures=measures) if moved else requirement
+
+    return current
 
 
 def _trimmed(demands: list[Demand], rows: int) -> tuple[Demand, ...]:

@@ -7,11 +7,12 @@ from dataclasses import replace
 from itertools import count
 
 import pytest
+from msgspec import structs
 from routes import executor_route
 
 from accel_dask.errors import CommitConflict
 from accel_dask.model.datasets.epoch import ShardSummary
-from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.rollup_workload import RequirementCount, WorkloadReport
 from accel_dask.model.routing import DatasetRoute, RoutingTable
@@ -237,3 +238,16 @@ def test_long_requirement_is_reported_beside_other_datasets(
         for report in reported(counter)
     }
     assert entries == {ACME: [2], RIVAL: [1]}
+
+
+def test_requirements_follow_the_statistics_of_a_new_epoch() -> None:
+    counter = WorkloadSampler(cpu_time=float)
+    first = plan("SELECT count(DISTINCT store) FROM sales")
+    for epoch, highest, bounds in (1, 20_000, "0, 24575"), (2, 30_000, "0, 32767"):
+        stats = (ColumnStats(name="store", lower="0", upper=str(highest)),)
+        route = replace(ROUTE, shards=(replace(ROUTE.shards[0], stats=stats),))
+        routing, reports = RoutingTable(epoch, {ACME: route}, {}, {}, b""), list[WorkloadReport]()
+        used = structs.replace(first.datasets[0], epoch=EpochNumber(epoch))
+        counter.ran(replace(first, datasets=(used,)), 20)
+        counter.report(0, lambda routing=routing: routing, reports.extend)
+        assert f"bitstring_agg(store, {bounds})" in reports[0].counts[0].requirement.measures
