@@ -63,7 +63,7 @@ _MAX_QUEUED: Final = 64
 _STALE_SECONDS: Final = 600.0
 """A report is discarded if the master has not collected it within this time."""
 _MAX_COMBINATIONS: Final = 32
-"""The number of combinations of filters and epochs for which a statement's requirements are kept."""
+"""The number of variants for which a statement's requirements are kept."""
 RECURRING_ROUNDS: Final = 3
 """A condition can become a dimension once its constant has occurred in this many rounds.
 

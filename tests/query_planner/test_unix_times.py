@@ -16,7 +16,7 @@ from planning_gateway import PlanningGateway, planning_gateway
 
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.rollup.suggestions import requirements_of
-from accel_dask.scheduler_plugin.advisor import sizes
+from accel_dask.scheduler_plugin.advisor.profiles import spans_of
 
 pytestmark = pytest.mark.property
 
@@ -183,7 +183,7 @@ def test_automatic_rollup_truncates_only_unix_times(
 def test_advisor_knows_the_length_of_time_without_outliers(gateway: PlanningGateway) -> None:
     (route,) = gateway.world.context.routing.datasets.values()
     seconds = 4 * DAY - 2 * 3000
-    assert sizes._spans(route.shards, route.columns) == dict.fromkeys(TICKS, seconds)
+    assert spans_of(route.shards, route.columns) == dict.fromkeys(TICKS, seconds)
 
 
 def test_few_values_are_not_truncated(gateway: PlanningGateway) -> None:

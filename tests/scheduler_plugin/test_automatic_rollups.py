@@ -31,7 +31,8 @@ from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, Tabl
 from accel_dask.scheduler_plugin.advisor.demands import MAX_DEMANDS, with_counts
 from accel_dask.scheduler_plugin.advisor.design import covers
 from accel_dask.scheduler_plugin.advisor.explain import explain_rollups
-from accel_dask.scheduler_plugin.advisor.sizes import ShardProfile, Sizes
+from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile
+from accel_dask.scheduler_plugin.advisor.sizes import Sizes
 
 SALES = make_dataset(name="sales")
 ROWS = 6_000_000
@@ -566,7 +567,7 @@ def star_site(version: str = "a", keys: tuple[str, ...] = ("id",)) -> Site:
     columns = tuple(Column(name=name, type="INTEGER") for name in ("id", "city", "nation", "age"))
     table = DimensionTable(name="customers", columns=columns, shards=(ShardId(version),))
     distinct = {"city": 250, "nation": 25, "age": 80}
-    profile = TableProfile(table, 500_000, distinct, keys, {("city", "nation")})
+    profile = TableProfile(table, ShardProfile(500_000, distinct, {}, {"city": {"nation"}}), keys)
     site, tables = Site(), DimensionTables({"customers": profile}.get)
     joined = Sizes(COLUMNS, ROWS, 1, sizes().profiles, spans=sizes().spans, tables=tables)
     site.facts = replace(site.facts, sizes=joined)

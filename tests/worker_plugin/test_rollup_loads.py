@@ -339,7 +339,7 @@ def test_keys_are_counted_closely_in_any_order(value: str) -> None:
         ).fetchall()
         columns = [Column(name="k", type=kind)]
         estimates = distinct_values(connection, columns)
-        (count,), _ = sampled_statistics(connection, columns, 250_000, estimates)
+        (count,) = sampled_statistics(connection, columns, 250_000, estimates).distinct_values
     assert count == pytest.approx(exact, rel=0.08)
 
 
@@ -360,7 +360,7 @@ def test_sample_gives_distinct_counts_and_dependencies() -> None:
         )
         columns = [Column(name=name, type="") for name in ("id", "city", "nation", "size")]
         found = sampled_statistics(connection, columns, 20_000, [19_000, 800, 35, 6])
-    assert found == ((19_000, 250, 24, 7), ((1, 2),))
+    assert found == ((19_000, 250, 24, 7), ((1, 2),), ())
 
 
 def dictionary_orders(tmp_path: Path, measure: str) -> list[LoadOrder]:

@@ -14,6 +14,7 @@ from accel_dask.model.datasets.snapshot import (
     ColumnStats,
     DataFile,
     PeriodBounds,
+    Skew,
     SnapshotId,
     SourceSnapshot,
 )
@@ -241,6 +242,7 @@ class ShardManifest:
     """See `Replica.distinct_values`."""
     dependencies: tuple[tuple[int, int], ...] = ()
     """See `Replica.dependencies`."""
+    skews: tuple[Skew, ...] = ()
     contradictions: tuple[Contradiction, ...] = ()
     """The columns in which the rows contradict the source's statistics."""
     load_ms: int

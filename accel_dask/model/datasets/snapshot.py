@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import NamedTuple
 
 from msgspec import UNSET, UnsetType
 
@@ -128,6 +129,17 @@ def field_name(column: str, way: Iterable[str]) -> str:
     are joined with NUL characters, which cannot occur in a column name.
     """
     return "\0".join((column, *way))
+
+
+class Skew(NamedTuple):
+    """The most frequent values of one column of a shard. NULL counts as a value."""
+
+    column: int
+    """The index of the column."""
+    values: int
+    """The number of frequent values."""
+    share: float
+    """The fraction of the rows that have one of these values."""
 
 
 class IdleDeletes(StrEnum):

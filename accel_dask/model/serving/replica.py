@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Final
 
 from accel_dask.errors import IllegalTransition
 from accel_dask.model.datasets.measurements import Contradiction
-from accel_dask.model.datasets.snapshot import ColumnStats, PeriodBounds
+from accel_dask.model.datasets.snapshot import ColumnStats, PeriodBounds, Skew
 from accel_dask.model.ids import Path, Revision, ShardId, WorkerId
 
 
@@ -76,8 +76,11 @@ class Replica:
     dependencies: tuple[tuple[int, int], ...] = ()
     """The pairs of column indexes in which the first column seems to determine the second.
 
-    They come from a sample, and only predict the size of a rollup with attributes of this dataset.
+    A timestamp stands for its day. The pairs come from a sample, and only predict the size of a
+    rollup.
     """
+    skews: tuple[Skew, ...] = ()
+    """The columns in which a few values are much more frequent than the others."""
     error_code: str = ""
     retryable: bool = False
     reason: str = ""

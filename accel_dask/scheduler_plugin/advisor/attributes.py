@@ -7,7 +7,7 @@ foreign key instead, and the query keeps the join. The functions here have no si
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Container, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache, partial
 from typing import Final
@@ -19,6 +19,7 @@ from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.model.dimension_tables import dimension_table, hosts_with, with_found_tables
 from accel_dask.model.rollup_workload import Demand
+from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of
 
 _MAX_SHARE: Final = 0.5
 """The most rows that a dimension table can have, as a fraction of the fact table's rows."""
@@ -33,13 +34,9 @@ class TableProfile:
     """The statistics of a dimension table."""
 
     table: DimensionTable
-    rows: int
-    distinct: Mapping[str, int]
-    """The largest number of distinct values that each column has in a shard, if it is known."""
+    statistics: ShardProfile
     keys: Container[str]
     """The columns that might be unique."""
-    dependencies: Container[tuple[str, str]]
-    """The pairs of columns in which the first determines the second, as a city does its nation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,42 +92,43 @@ class DimensionTables:
             return demand
         return replace(demand, requirement=replace(demand.requirement, dimensions=dimensions))
 
-    def values(self, name: str) -> int:
+    def values(self, dimension: Dimension) -> float:
         """Return the number of distinct values of an attribute, or 0 for any other column."""
-        attribute = attribute_of(name)
+        attribute = attribute_of(dimension.column)
         profile = attribute and self.profile(attribute.table)
         if attribute is None or profile is None:
             return 0
-        return profile.distinct.get(attribute.column, profile.rows) if attribute.column else 1
+        own = Dimension(attribute.column, dimension.grain)
+        return profile.statistics.values(own) if attribute.column else 1
 
     def combinations(self, dimensions: frozenset[Dimension]) -> list[Combinations]:
         """Return what the attributes among `dimensions` add to a rollup, for each foreign key."""
-        joins = _joins_in(dimensions)
-        names = [one.column for one in dimensions if not one.grain] if joins else []
         return [
-            Combinations(join.foreign_key, one.rows if one else 0, self._combinations(join, names))
-            for join in joins
-            if len(join.path) == 1 and join.foreign_key not in names
+            Combinations(
+                join.foreign_key,
+                one.statistics.rows if one else 0,
+                self._combinations(join, dimensions),
+            )
+            for join in _joins_in(dimensions)
+            if len(join.path) == 1 and Dimension(join.foreign_key) not in dimensions
             for one in [self.profile(join.table)]
         ]
 
-    def _combinations(self, join: Attribute, names: Collection[str]) -> float:
-        """Estimate the distinct combinations of those `names` that are reached through `join`."""
-        profile = self.profile(join.table)
-        if profile is None:
+    def _combinations(self, join: Attribute, dimensions: frozenset[Dimension]) -> float:
+        """Estimate the combinations of those `dimensions` that are reached through `join`."""
+        if (profile := self.profile(join.table)) is None:
             return math.inf
-        attributes = filter(None, map(attribute_of, names))
-        values = {a.column: float(self.values(str(a))) for a in attributes if a.join == join}
-        stored = set(values)
-        for child in joins_of(names):
-            key = attribute_of(child.foreign_key)
-            if key and key.join == join and key.column not in values:
-                values[key.column] = min(self.values(str(key)), self._combinations(child, names))
-        for column in sorted(values, key=lambda name: (values[name], name)):
-            if any((other, column) in profile.dependencies for other in stored):
-                del values[column]
-                stored.discard(column)
-        return min(profile.rows, math.prod(values.values()))
+        table, own = profile.statistics, set[Dimension]()
+        for one in dimensions:
+            if (found := attribute_of(one.column)) and found.column and found.join == join:
+                own.add(Dimension(found.column, one.grain))
+        count = sum(min(share * table.rows, values) for share, values in table.strata(own))
+        for child in _joins_in(dimensions):
+            if (found := attribute_of(child.foreign_key)) and found.join == join:
+                key = Dimension(found.column)
+                if key not in own and not table.is_determined(key, own):
+                    count *= min(table.values(key), self._combinations(child, dimensions))
+        return min(table.rows, count)
 
 
 @lru_cache(maxsize=16_384)
@@ -163,11 +161,5 @@ def _profile(view: ClusterView, fact: Epoch, name: str) -> TableProfile | None:
     counts = dict(
         zip(names, zip(*(r.distinct_values for r in replicas), strict=False), strict=False)
     )
-    largest = max(replicas, key=lambda one: one.rows)
-    return TableProfile(
-        table,
-        rows,
-        distinct={column: max(own) for column, own in counts.items() if any(own)},
-        keys={n for n in names if not 0 < sum(counts.get(n, ())) < _MIN_KEY_SHARE * rows},
-        dependencies={(names[one], names[other]) for one, other in largest.dependencies},
-    )
+    keys = {name for name in names if not 0 < sum(counts.get(name, ())) < _MIN_KEY_SHARE * rows}
+    return TableProfile(table, profile_of(replicas, table.columns), keys)

@@ -14,7 +14,13 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.model.datasets.measures.bitmaps import Bitmap, bitmaps_in
-from accel_dask.model.rollup_workload import Demand, RequirementCount, RollupLedger, fitting_count
+from accel_dask.model.rollup_workload import (
+    Demand,
+    RequirementCount,
+    RollupLedger,
+    RollupRequirement,
+    fitting_count,
+)
 
 HALF_LIFE_NS: Final = 3600 * 1_000_000_000
 MAX_DEMANDS: Final = 512

@@ -253,7 +253,7 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
     """
 
     def rank(one: Dimension) -> tuple[bool, float, str]:
-        values = sizes.tables.values(one.column) or math.inf
+        values = sizes.tables.values(one) or math.inf
         return not (one.grain or one.column in sizes.times), values, one.column
 
     return tuple(map(str, sorted(without_implied([*dimensions]), key=rank)))

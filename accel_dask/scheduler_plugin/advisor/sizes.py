@@ -6,23 +6,18 @@ The functions in this module have no side effects.
 from __future__ import annotations
 
 import math
-from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence, Set
-from contextlib import suppress
 from copy import copy
-from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from dataclasses import replace
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import attribute_of
-from accel_dask.model.datasets.epoch import Epoch, ShardSummary
+from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, dictionary_size, with_dictionary
-from accel_dask.model.datasets.outliers import Span, typical_times
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
-from accel_dask.model.datasets.unix_times import ticks_of_column
 from accel_dask.model.rollup_workload import (
     MAX_ESTIMATED_FRACTION,
     RollupRequirement,
@@ -30,12 +25,11 @@ from accel_dask.model.rollup_workload import (
     serves_all,
     without_bitmap,
 )
-from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, dimension_tables_of
 from accel_dask.scheduler_plugin.advisor.expressions import (
-    guessed_values,
     inputs_of,
 )
+from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of, spans_of
 from accel_dask.sql.types import Type
 
 _SAMPLED_SHARDS: Final = 16
@@ -53,53 +47,14 @@ _SPARSE_BITS: Final = 100
 _MIN_KEY_FRACTION: Final = 0.01
 """A column might identify an entity such as a visit if it has this many values for each row."""
 _KEY_MARGIN: Final = 1.1
-_MIN_SPREAD_SECONDS: Final = 10 * 86_400
 _MIN_REDUCTION: Final = 5
 """An expression becomes a dimension only if its columns have this many times as many values."""
-
-
-@dataclass(frozen=True, slots=True)
-class ShardProfile:
-    """The statistics of one shard that determine the size of its rollups."""
-
-    rows: int
-    distinct: Mapping[str, int]
-    """Maps each column and expression to its number of distinct values, if that number is known."""
-    seconds: Mapping[str, float]
-    """For each time column, the time between its first and its last typical value."""
-
-    def values(self, dimension: Dimension) -> float:
-        """Return the number of distinct values of `dimension` in the shard."""
-        if text := dimension.expression:
-            return self.distinct.get(text) or guessed_values(
-                text, lambda name: self.values(Dimension(name))
-            )
-        distinct = self.distinct.get(dimension.column, self.rows)
-        seconds = self.seconds.get(dimension.column)
-        if not dimension.grain or seconds is None:
-            return distinct
-        return min(distinct, seconds / GRAIN_SECONDS[dimension.grain] + 1)
-
-    def combinations(self, dimensions: Iterable[Dimension]) -> float:
-        """Estimate how many combinations of values `dimensions` can have in the shard.
-
-        The times of a row are assumed to be close, as the dates of an order and its delivery are.
-        Their distance then varies by about as much as the lengths of their ranges differ.
-        """
-        product, first = 1.0, 0.0
-        for one in sorted(dimensions, key=lambda one: (-self.values(one), one.column)):
-            values, seconds = self.values(one), self.seconds.get(one.column)
-            if first and seconds:
-                spread = max(abs(seconds - first), _MIN_SPREAD_SECONDS)
-                values = min(values, values * spread / seconds + 1)
-            product, first = product * values, first or seconds or 0.0
-        return product
 
 
 class Sizes:
     """Estimates the size of any rollup of one dataset.
 
-    Apart from times, dimensions are assumed to be independent and uniformly distributed. This
+    Dimensions are assumed to be independent, unless a `ShardProfile` shows otherwise. This
     assumption tends to overestimate the size. Once a rollup is built, its measured size is used to
     correct the estimates for similar rollups.
     """
@@ -246,12 +201,11 @@ class Sizes:
         groups, own = 0.0, [one for one in dimensions if not attribute_of(one.column)]
         joined = self.tables.combinations(dimensions)
         for shard in self.profiles:
-            possible = shard.combinations(own)
-            possible *= math.prod(one.within(shard.rows, shard.distinct) for one in joined)
-            possible = max(1.0, factor * possible)
-            # This is the expected number of groups that receive at least one of the rows.
-            occupied = -possible * math.expm1(-shard.rows / possible)
-            groups += shard.rows if possible >= shard.rows else occupied
+            scale = factor * math.prod(one.within(shard.rows, shard.distinct) for one in joined)
+            for share, combinations in shard.strata(own):
+                rows, possible = share * shard.rows, max(1.0, scale * combinations)
+                # This is the expected number of groups that receive at least one of the rows.
+                groups += rows if possible >= rows else -possible * math.expm1(-rows / possible)
         return groups / sum(shard.rows for shard in self.profiles)
 
 
@@ -263,44 +217,7 @@ def sizes_of(view: ClusterView, epoch: Epoch) -> Sizes:
         epoch.columns,
         sum(shard.rows or 0 for shard in epoch.shards),
         len(epoch.shards),
-        [_profile(replica, epoch.columns) for replica in sample],
-        spans=_spans(epoch.shards, epoch.columns),
+        [profile_of([replica], epoch.columns) for replica in sample],
+        spans=spans_of(epoch.shards, epoch.columns),
         tables=dimension_tables_of(view, epoch),
     )
-
-
-def _profile(replica: Replica, columns: Sequence[Column]) -> ShardProfile:
-    counts = dict(zip((c.name for c in columns), replica.distinct_values, strict=False))
-    distinct = {name: count for name, count in counts.items() if count}
-    for stats in replica.stats:
-        if stats.null_count == replica.rows:
-            distinct[stats.name] = 1
-        elif stats.null_count and stats.name in distinct:
-            distinct[stats.name] += 1
-    return ShardProfile(replica.rows, distinct, _spans([replica], columns))
-
-
-def _spans(shards: Sequence[ShardSummary | Replica], columns: Sequence[Column]) -> dict[str, float]:
-    """Return the seconds between the first and the last typical time of each time column."""
-    by_name = defaultdict(list)
-    for shard in shards:
-        for stats in shard.stats:
-            by_name[stats.name].append((stats, shard.rows))
-    seconds = {}
-    for column in columns:
-        ticks, spans = ticks_of_column(column.type, own := by_name[column.name]), []
-        for stats, rows in own if ticks or Type.of(column.type).is_time else ():
-            bounds = stats.outliers or stats
-            with suppress(ValueError):  # A bound is unknown, or outside the years 1 to 9999.
-                first, last = (_microseconds(x or "", ticks) for x in (bounds.lower, bounds.upper))
-                spans.append(Span(first, last, rows or 1))
-        if spans:
-            first, last = typical_times(spans)
-            seconds[column.name] = (last - first) / 1e6
-    return seconds
-
-
-def _microseconds(bound: str, ticks: int) -> int:
-    if ticks:
-        return int(bound) * 10**6 // ticks
-    return round(datetime.fromisoformat(bound).replace(tzinfo=UTC).timestamp() * 1e6)

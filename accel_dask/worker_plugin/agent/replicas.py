@@ -92,6 +92,7 @@ def ready(new: Replica) -> Change:
             "periods": new.periods,
             "distinct_values": new.distinct_values,
             "dependencies": new.dependencies,
+            "skews": new.skews,
             "load_ms": new.load_ms,
             "error_code": "",
             "retryable": False,
@@ -147,6 +148,7 @@ def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
         periods=manifest.periods,
         distinct_values=manifest.distinct_values,
         dependencies=manifest.dependencies,
+        skews=manifest.skews,
         load_ms=manifest.load_ms,
         reason=f"copied from {manifest.origin}" if manifest.origin else "",
     )

@@ -131,6 +131,7 @@ def _manifest(task: LoadTask, loaded: Loaded, file: Path, started: float) -> Sha
         periods=loaded.periods,
         distinct_values=loaded.distinct_values,
         dependencies=loaded.dependencies,
+        skews=loaded.skews,
         contradictions=loaded.contradictions,
         load_ms=round((time.monotonic() - started) * 1000),
         peak_memory_bytes=_peak_memory_bytes(),

@@ -2,26 +2,51 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Sequence
-from itertools import permutations
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate, islice
 from operator import countOf
-from typing import Final
+from typing import Final, NamedTuple
 
 import duckdb
 
-from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.snapshot import Column, Skew
 from accel_dask.model.names import quoted
 from accel_dask.sql.types import Kind, Type
 
 _SAMPLE_ROWS: Final = 4096
 _MAX_VALUES: Final = _SAMPLE_ROWS // 2
-"""A column with more values would repeat too rarely in the sample."""
+"""A column with more values would repeat too rarely in the sample for them to be counted."""
+_MAX_KEY_VALUES: Final = 400_000
+"""A column with this many values still has about 20 repeated values in the sample."""
 _SINGLES_RATIO: Final = 10
-_MAX_COLUMNS: Final = 24
+_MAX_COLUMNS: Final = 48
 _MAX_KEYS: Final = 8
 """Each takes a scan. The columns with the fewest values are the most likely to be dimensions."""
 _MAX_DEPENDENCIES: Final = 64
+_MAX_REPEATS: Final = 400
+_MIN_EVIDENCE: Final = 10
+"""A dependency is reported only if independent columns would violate it this many times."""
+_TOLERANCE: Final = 0.05
+"""The share of those violations that a dependency can have."""
+_MIN_FREQUENCY: Final = 8
+"""A value that occurs less often in the sample might be frequent only by chance."""
+_MIN_SKEW: Final = 1.5
+"""A skewed column has this many times more values than a uniform one with the same entropy."""
+
+_TIMESTAMPS: Final = frozenset([Kind.TIMESTAMP, Kind.TIMESTAMPTZ])
+
+_Sample = Mapping[int, Sequence[int | None]]
+"""The hashes of the sampled values, by the index of their column. Timestamps count as days."""
+
+
+class Sampled(NamedTuple):
+    """The fields of `Replica` that are estimated from samples."""
+
+    distinct_values: tuple[int, ...]
+    dependencies: tuple[tuple[int, int], ...]
+    skews: tuple[Skew, ...]
 
 
 def sampled_statistics(
@@ -29,32 +54,48 @@ def sampled_statistics(
     columns: Sequence[Column],
     rows: int,
     distinct: Sequence[int],
-) -> tuple[tuple[int, ...], tuple[tuple[int, int], ...]]:
-    """Return the `Replica.distinct_values` and `Replica.dependencies` of `main.data`.
+) -> Sampled:
+    """Return the statistics of `main.data`.
 
     `distinct` has DuckDB's estimates, which can be five times too high for strings.
     """
     counts = _with_key_counts(connection, columns, rows, distinct)
-    numbers = [n for n, count in enumerate(distinct) if 1 < count <= _MAX_VALUES][:_MAX_COLUMNS]
-    # Only a table with a unique column can be a dimension table.
-    if len(numbers) < 2 or 3 * max(distinct) < rows:
-        return tuple(counts), ()
-    names = [quoted(columns[number].name) for number in numbers]
-    hashes = ", ".join(f"list(CASE WHEN {n} IS NOT NULL THEN hash({n}) END)" for n in names)
+    days = {n for n, one in enumerate(columns) if Type.of(one.type).kind in _TIMESTAMPS}
+    numbers = [n for n, count in enumerate(counts) if n in days or 1 < count <= _MAX_KEY_VALUES]
+    values = {
+        n: f"CAST({name} AS DATE)" if n in days else name
+        for n in sorted(numbers, key=lambda n: (n not in days, counts[n]))[:_MAX_COLUMNS]
+        for name in [quoted(columns[n].name)]
+    }
+    sample, skews = _sample(connection, values, rows), []
+    frequencies = {number: [*Counter(hashes).values()] for number, hashes in sample.items()}
+    for number in sorted(sample.keys() - days):
+        own, has_null = frequencies[number], None in sample[number]
+        # If hardly any value occurs only once, the sample has missed hardly any.
+        is_complete = distinct[number] <= _MAX_VALUES and _SINGLES_RATIO * countOf(own, 1) < len(
+            own
+        )
+        if is_complete or sum(own) == rows:
+            counts[number] = len(own) - has_null
+        skews.append(_skew(number, own, counts[number] + has_null))
+    found = [*_dependencies(sample, frequencies, rows)]
+    # A dependency between distant levels of a hierarchy follows from those in between.
+    found.sort(key=lambda pair: len(frequencies[pair[0]]) / len(frequencies[pair[1]]))
+    return Sampled(tuple(counts), tuple(found[:_MAX_DEPENDENCIES]), tuple(filter(None, skews)))
+
+
+def _sample(connection: duckdb.DuckDBPyConnection, values: Mapping[int, str], rows: int) -> _Sample:
+    """Return a sample of the SQL expressions `values`."""
+    if not values or not rows:
+        return {}
+    hashes = ", ".join(
+        f"list(CASE WHEN {x} IS NOT NULL THEN hash({x}) END)" for x in values.values()
+    )
     # With a single hash, the sample would be biased for data that was generated with hash(i).
     (lists,) = connection.execute(
         f"SELECT {hashes} FROM main.data WHERE hash(hash(rowid)) % {1 + rows // _SAMPLE_ROWS} = 0"  # noqa: S608
     ).fetchall()
-    sample = dict(zip(numbers, lists, strict=True))
-    found = [(a, b) for a, b in permutations(numbers, 2) if _determines(sample[a], sample[b])]
-    for number, values in sample.items():
-        frequencies = Counter(values).values()
-        # If hardly any value occurs only once, the sample has missed hardly any.
-        if len(values) == rows or _SINGLES_RATIO * countOf(frequencies, 1) < len(frequencies):
-            counts[number] = len(frequencies) - (None in values)
-    # The dependencies that matter least are those on columns with many values, such as the key.
-    found.sort(key=lambda pair: counts[pair[0]])
-    return tuple(counts), tuple(found[:_MAX_DEPENDENCIES])
+    return dict(zip(values, lists, strict=True))
 
 
 def _with_key_counts(
@@ -84,6 +125,35 @@ def _with_key_counts(
     return counts
 
 
-def _determines(first: Sequence[object], second: Sequence[object]) -> bool:
-    seen: dict[object, object] = {}
-    return all(seen.setdefault(a, b) == b for a, b in zip(first, second, strict=True))
+def _dependencies(
+    sample: _Sample, frequencies: Mapping[int, Sequence[int]], rows: int
+) -> Iterator[tuple[int, int]]:
+    """Yield the pairs of columns in which nearly every value of the first determines the second."""
+    chances = {n: 1 - sum((f / sum(own)) ** 2 for f in own) for n, own in frequencies.items()}
+    for first, keys in sample.items():
+        seen: dict[int, int] = {}
+        pairs = ((seen.setdefault(key, at), at) for at, key in enumerate(keys) if key is not None)
+        repeats = [(earlier, at) for earlier, at in pairs if earlier != at]
+        repeats = repeats[:: 1 + len(repeats) // _MAX_REPEATS]
+        for second, values in sample.items():
+            # This many repeats would have different values if the columns were independent.
+            expected = len(repeats) * chances[second]
+            if first != second and (expected >= _MIN_EVIDENCE or len(keys) == rows):
+                violations = (True for earlier, at in repeats if values[earlier] != values[at])
+                if not any(islice(violations, int(_TOLERANCE * expected), None)):
+                    yield first, second
+
+
+def _skew(column: int, frequencies: Sequence[int], values: int) -> Skew | None:
+    """Return the division into frequent and rare values that describes a sample best, if any."""
+    rows = sum(frequencies) + 1  # The sample can have missed the rare values.
+    frequent = sorted((one for one in frequencies if one >= _MIN_FREQUENCY), reverse=True)
+    shares = enumerate(accumulate(one / rows for one in frequent[: values - 1]), 1)
+
+    def entropy(skew: Skew) -> float:
+        parts = (skew.share, skew.values), (1 - skew.share, values - skew.values)
+        return sum(share * math.log(count / share) for share, count in parts)
+
+    best = min((Skew(column, *one) for one in shares), key=entropy, default=None)
+    is_skewed = best is not None and entropy(best) < math.log(values / _MIN_SKEW)
+    return best._replace(share=round(best.share, 4)) if best and is_skewed else None

@@ -17,7 +17,7 @@ from accel_dask.errors import ValidationFailed
 from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, shortened
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
-from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds, field_name
+from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds, Skew, field_name
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.readers.measuring import column_values, measure
 from accel_dask.sql.types import Type
@@ -46,6 +46,7 @@ class Loaded:
     """See `Replica.distinct_values`."""
     dependencies: tuple[tuple[int, int], ...] = ()
     """See `Replica.dependencies`."""
+    skews: tuple[Skew, ...] = ()
     contradictions: tuple[Contradiction, ...] = ()
 
 
@@ -76,15 +77,16 @@ def validate(
     claimed_rows = sum(file.record_count for file in task.files)
     short = tuple(shortened(one, MEASURED_CHARACTERS) for one in stats)
     estimates = distinct_values(connection, task.columns)
-    distinct, dependencies = sampled_statistics(connection, task.columns, rows, estimates)
+    sampled = sampled_statistics(connection, task.columns, rows, estimates)
     return Loaded(
         rows=rows,
         row_checksum=row_checksum(*hashes),
         stats=tuple(map(partial(with_outliers, connection), task.columns, short)),
         fields=short[len(task.columns) :],
         periods=period_bounds(connection, task.columns, stats, rows),
-        distinct_values=distinct,
-        dependencies=dependencies,
+        distinct_values=sampled.distinct_values,
+        dependencies=sampled.dependencies,
+        skews=sampled.skews,
         contradictions=tuple(
             find_contradictions(task.columns, task.stats, claimed_rows, stats, rows)
         ),
