@@ -578,7 +578,7 @@ def _parsed_datetime(text: Value, to: PgType) -> Value:
     is_plain = "instr({0}, '-') = 5 AND ascii({0}) >= 48"
     if to == types.TIMESTAMP:
         cleaned = rf"regexp_replace({cleaned}, '(:[\d.]+) ?[-+][\d:]+\s*$', '\1')"
-        is_plain += " AND (strlen({0}) = 10 OR {0} LIKE '____-__-__ __:__:__')"
+        is_plain += " AND {0} NOT LIKE '%:%+%' AND {0} NOT LIKE '%:%-%'"
     general = _duckdb_cast(composed(cleaned, text.type, text), to)
     return with_fast_paths(general, text, {is_plain: f"CAST({{0}} AS {to.engine})"})
 
