@@ -559,15 +559,17 @@ def test_function_that_returns_a_boolean_has_two_values() -> None:
     assert sizes().fraction(dimensions) * ROWS == pytest.approx(8)
 
 
-CITY, NATION = (f"customers[id = customer].{name}" for name in ("city", "nation"))
+CITY, NATION, SINCE = (f"customers[id = customer].{name}" for name in ("city", "nation", "since"))
 
 
 def star_site(version: str = "a", keys: tuple[str, ...] = ("id",)) -> Site:
     """Return a site whose `customer` and `product` refer to a table of cities in nations."""
     columns = tuple(Column(name=name, type="INTEGER") for name in ("id", "city", "nation", "age"))
+    columns += (Column(name="since", type="DATE"),)
     table = DimensionTable(name="customers", columns=columns, shards=(ShardId(version),))
-    distinct = {"city": 250, "nation": 25, "age": 80}
-    profile = TableProfile(table, ShardProfile(500_000, distinct, {}, {"city": {"nation"}}), keys)
+    distinct = {"city": 250, "nation": 25, "age": 80, "since": 3101}
+    statistics = ShardProfile(500_000, distinct, {"since": 3100 * 86_400}, {"city": {"nation"}})
+    profile = TableProfile(table, statistics, keys)
     site, tables = Site(), DimensionTables({"customers": profile}.get)
     joined = Sizes(COLUMNS, ROWS, 1, sizes().profiles, spans=sizes().spans, tables=tables)
     site.facts = replace(site.facts, sizes=joined)
@@ -588,11 +590,20 @@ def star_requirement(dimensions: str) -> RollupRequirement:
         (f"{NATION}, customers[id = product].nation", 25 * 25),
         ("customers[id = product].city, customers[id = product].age", 1000),
         ("customers[id = store].city, store", 50),
+        (f"date_trunc('month', {SINCE}), {NATION}", 101 * 25),
     ],
 )
 def test_size_of_attributes_follows_their_dependencies(dimensions: str, groups: int) -> None:
     fraction = star_site().facts.sizes.fraction(star_requirement(dimensions).dimensions)
     assert fraction * ROWS == pytest.approx(groups)
+
+
+def test_tiles_with_different_grains_of_an_attribute_get_valid_rollups() -> None:
+    site, others = star_site(), (f"date_trunc('{grain}', {SINCE})" for grain in ("week", "month"))
+    tiles = [*map(star_requirement, [*others, f"{DAY}, date_trunc('year', {SINCE})", SINCE])]
+    site.run(tiles, steps=5)
+    assert all(map(site.serving, tiles))
+    assert all(one.dimensions[0] == DAY for one in site.rollups if DAY in one.dimensions)
 
 
 def test_rollup_is_sorted_by_its_coarsest_attribute() -> None:

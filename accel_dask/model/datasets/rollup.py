@@ -64,10 +64,10 @@ Each rollup adds one file per shard, and every new executor must attach all of t
 """
 MAX_PARTS: Final = 32
 """The maximum number of dimensions plus measures in one rollup."""
-_DIMENSION: Final = re.compile(
-    r"\s*(?:(?:date_trunc\s*\(\s*'(?P<grain>\w+)|time_bucket\s*\(\s*interval\s*'(?P<width>\d+ \w+))"
-    rf"'\s*,\s*(?P<over>{NAME})\s*\)|(?P<plain>{NAME}))\s*",
-    re.IGNORECASE,
+_TRUNCATION: Final = re.compile(
+    r"\s*(?:date_trunc\s*\(\s*'(?P<grain>\w+)|time_bucket\s*\(\s*interval\s*'(?P<width>\d+ \w+))"
+    r"'\s*,(?P<over>.+)\)\s*",
+    re.IGNORECASE | re.DOTALL,
 )
 _TABLE_PREFIX: Final = "rollup_"
 
@@ -402,7 +402,7 @@ def check_rollup_columns(
         ConfigError, SchemaUnsupported: See `rollup_table`.
     """
     own = [
-        replace(one, dimensions=tuple(text for text in one.dimensions if not attribute_of(text)))
+        replace(one, dimensions=tuple(x for x in one.dimensions if not joins_of(columns_in([x]))))
         for one in rollups
     ]
     resolve_rollups(dataset, own, columns)
@@ -429,10 +429,7 @@ def _split(text: str, separator: str) -> list[str]:
 
 
 def _dimension(where: str, text: str) -> Dimension:
-    if attribute := attribute_of(text):
-        return Dimension(str(attribute))
-    match = _DIMENSION.fullmatch(text)
-    if match is None:
+    if (found := _column_dimension(text)) is None:
         try:
             node = parse_expression(text)
             expressions.check_operators(node)
@@ -442,13 +439,27 @@ def _dimension(where: str, text: str) -> Dimension:
                 "date_trunc('day', column), or an expression over the dataset's columns."
             ) from why
         return Dimension.of(node)
-    grain = (match["grain"] or match["width"] or "").lower()
-    if grain and grain not in GRAINS:
+    if found.grain and found.grain not in GRAINS:
         raise ConfigError(
-            f"{where}: {grain!r} in {text!r} is not a grain (a time unit). Use one of "
+            f"{where}: {found.grain!r} in {text!r} is not a grain (a time unit). Use one of "
             f"{', '.join(GRAINS)}."
         )
-    return Dimension(unquoted(match["over"] or match["plain"]), grain)
+    return found
+
+
+def _column_dimension(text: str) -> Dimension | None:
+    """Parse a column or an attribute, which can be truncated. Return None for anything else."""
+    grain = ""
+    if match := _TRUNCATION.fullmatch(text):
+        text, grain = match["over"], (match["grain"] or match["width"]).lower()
+    if attribute := attribute_of(text):
+        return Dimension(str(attribute), grain)
+    return Dimension(unquoted(text.strip()), grain) if re.fullmatch(NAME, text.strip()) else None
+
+
+def columns_in(dimensions: Iterable[str]) -> list[str]:
+    """Return the columns and attributes that `dimensions` store, with or without truncation."""
+    return [found.column for found in map(_column_dimension, dimensions) if found]
 
 
 def _computed(
@@ -475,7 +486,7 @@ def is_dimension_type(kind: str) -> bool:
 
 def is_expression(dimension: str) -> bool:
     """Return whether a dimension of a valid rollup is no column, attribute or truncated time."""
-    return _DIMENSION.fullmatch(dimension) is None and attribute_of(dimension) is None
+    return _column_dimension(dimension) is None
 
 
 def _reference(where: str, by_name: dict[str, Column], node: Expression) -> Expression:

@@ -68,6 +68,13 @@ def bounds_of(route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) ->
     return bounds
 
 
+def set_joined_bounds(route: DatasetRoute, column: int, joined: Bounds) -> None:
+    """Record that each shard of a new `route` can have any value of a joined column, or NULL."""
+    count = len(route.shards)
+    lower, upper = min(joined.lowers, default=HIGHEST), max(joined.uppers, default=LOWEST)
+    route.derived[column, ()] = Bounds([lower] * count, [upper] * count, (1 << count) - 1)
+
+
 def with_bounds(route: DatasetRoute, column: int, bounds: Bounds) -> DatasetRoute:
     """Return a route without shards, from which `bounds_of` applies functions to `bounds`."""
     found = route.schema_only()

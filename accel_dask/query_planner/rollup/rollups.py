@@ -206,7 +206,7 @@ class RollupChooser:
                 match.times.proven(column.name, one.grain),
             )
             for number, (one, column) in enumerate(files.table.dimensions)
-            if one.grain or (not number and column.type == "DATE" and column.name in columns)
+            if column.name in columns and (one.grain or (not number and column.type == "DATE"))
         )
         read = {
             column.name for measure, column in files.table.measures if measure in match.measures

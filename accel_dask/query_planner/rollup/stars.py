@@ -30,7 +30,9 @@ from accel_dask.model.datasets.attributes import (
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.tenant import Quota
+from accel_dask.query_planner.prune.bounds import bounds_of, set_joined_bounds
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 from accel_dask.sql.bind.resolve import bound
@@ -57,6 +59,7 @@ from accel_dask.sql.rewrites.inlining import (
 )
 from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, replacing, require, required_span
 from accel_dask.sql.tree import Edit
+from accel_dask.sql.types import Type
 
 TableColumn = tuple[int, str]
 """The index of a table in its statement, and the name of one of its columns."""
@@ -357,6 +360,28 @@ def star_of(names: Names, fact: int) -> Star | None:
         if (star := Star(names, fact)).joins:
             return star
     return None
+
+
+def with_attributes_of(
+    route: DatasetRoute, attributes: Sequence[Column], joined: Sequence[DatasetRoute]
+) -> DatasetRoute:
+    """Return `route` with `attributes` as further columns, and their statistics from `joined`."""
+    tables, counts, times = {one.dataset_id.name: one for one in joined}, [], {}
+    for number, column in enumerate(attributes, len(route.columns)):
+        attribute = attribute_of(column.name)
+        if attribute is None or not attribute.column:
+            counts.append(2)
+            continue
+        table = tables[attribute.table]
+        index = [one.name for one in table.columns].index(attribute.column)
+        counts.append(table.distinct_values[index] if table.distinct_values else 0)
+        if Type.of(column.type).is_time:
+            times[number] = bounds_of(table, index)
+    distinct = route.distinct_values and (*route.distinct_values, *counts)
+    wide = replace(route, columns=(*route.columns, *attributes), distinct_values=distinct)
+    for number, bounds in times.items():
+        set_joined_bounds(wide, number, bounds)
+    return wide
 
 
 def _comparison_of(column: exp.Expr) -> exp.Expr:

@@ -40,7 +40,7 @@ from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.computed import independent
 from accel_dask.query_planner.rollup.conditions import Constants
 from accel_dask.query_planner.rollup.match import Fact, MissingMeasure, NoMatch, RollupMatch
-from accel_dask.query_planner.rollup.stars import star_of
+from accel_dask.query_planner.rollup.stars import star_of, with_attributes_of
 from accel_dask.query_planner.rollup.stored import has_period
 from accel_dask.sql.bind.resolve import resolve
 from accel_dask.sql.bind.scans import Scan
@@ -103,7 +103,7 @@ def bound_requirements(
     for number, (scan, own_rows) in enumerate(zip(scans, rows, strict=True)):
         if own_select(scan.reference.node) is None:
             continue
-        required = _with_attributes(names, number, scan.route, rows, filtered, constants)
+        required = _with_attributes(names, number, routes, rows, filtered, constants)
         if not isinstance(required, RollupRequirement):
             plain = {name for table, name in filtered if table == number}
             required = _requirement(names, scan, plain, constants)
@@ -116,7 +116,7 @@ def bound_requirements(
 def _with_attributes(
     names: Names,
     fact: int,
-    route: DatasetRoute,
+    routes: Sequence[DatasetRoute],
     rows: Sequence[int],
     filtered: Set[tuple[int, str]],
     constants: Constants,
@@ -132,13 +132,18 @@ def _with_attributes(
     if statement is None:
         return None
     mentions, tables = statement.names.parsed.mentions, statement.names.parsed.tables
-    wide = replace(route, columns=route.columns + statement.attributes)
+    wide = with_attributes_of(routes[fact], statement.attributes, routes)
     scan = Scan(tables[statement.fact], wide, ())
     places = map(statement.columns.__getitem__, filtered)
     columns = {name for table, name in places if table == statement.fact}
-    columns.update(one.name for one in statement.attributes if mentions(folded(one.name)))
+    used = [one for one in statement.attributes if mentions(folded(one.name))]
+    times = {one.name for one in used if Type.of(one.type).is_time}
+    columns.update(one.name for one in used if one.name not in times)
     columns.update(str(star.joins[table].flag) for table in removed)
-    return _requirement(statement.names, scan, columns, constants)
+    found = _requirement(statement.names, scan, columns, constants)
+    if times and isinstance(found, NoMatch):  # An aggregate can need the exact times.
+        return _requirement(statement.names, scan, columns | times, constants)
+    return found
 
 
 def _requirement(

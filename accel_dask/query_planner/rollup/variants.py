@@ -13,7 +13,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec import structs
 
-from accel_dask.model.datasets.attributes import attribute_of, with_attributes
+from accel_dask.model.datasets.attributes import with_attributes
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
@@ -23,7 +23,7 @@ from accel_dask.query_planner.filters import Arguments, Filter
 from accel_dask.query_planner.physical import relation_of
 from accel_dask.query_planner.plan import Miss, PlanContext
 from accel_dask.query_planner.rollup.rollups import MATCHES, Choice
-from accel_dask.query_planner.rollup.stars import Denormalized, Star, star_of
+from accel_dask.query_planner.rollup.stars import Denormalized, Star, star_of, with_attributes_of
 from accel_dask.query_planner.rollup.stored import rollups_of
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
@@ -130,7 +130,8 @@ class Variants(Generic[_Compiled]):
             return known
         found = []
         for files in rollups.files:
-            removed = star.removable(partial(_is_among, files.plain_dimensions), filtered)
+            stored = frozenset([column.name for _, column in files.table.dimensions])
+            removed = star.removable(partial(_is_among, stored), filtered)
             # Compiling a variant is expensive, so skip a rollup that lacks the key of another join.
             keys = (join.flag.foreign_key for t, join in star.joins.items() if t not in removed)
             direct = (key for key in keys if any(key == column.name for column in route.columns))
@@ -173,18 +174,10 @@ def _denormalized(
     known: DatasetRoute | None = route.derived.get((attributes, usable))
     if known is None:
         numbers = [number for number, is_usable in enumerate(usable) if is_usable]
-        counts = {
-            (one.dataset_id.name, column.name): count
-            for one in joined
-            for column, count in zip(one.columns, one.distinct_values, strict=False)
-        }
-        added = filter(None, (attribute_of(column.name) for column in attributes))
-        distinct = [counts.get((one.table, one.column), 0) if one.column else 2 for one in added]
-        known = route.derived[attributes, usable] = replace(
+        own = replace(
             route,
-            columns=route.columns + attributes,
             rollups=tuple(route.rollups[number] for number in numbers),
             rollup_rows=tuple(tuple(rows[n] for n in numbers) for rows in route.rollup_rows),
-            distinct_values=route.distinct_values and (*route.distinct_values, *distinct),
         )
+        known = route.derived[attributes, usable] = with_attributes_of(own, attributes, joined)
     return known

@@ -101,6 +101,14 @@ class DimensionTables:
         own = Dimension(attribute.column, dimension.grain)
         return profile.statistics.values(own) if attribute.column else 1
 
+    def is_date(self, name: str) -> bool:
+        """Return whether `name` is an attribute of the type DATE."""
+        attribute = attribute_of(name)
+        profile = attribute and self.profile(attribute.table)
+        if attribute is None or profile is None:
+            return False
+        return any(c.name == attribute.column and c.type == "DATE" for c in profile.table.columns)
+
     def combinations(self, dimensions: frozenset[Dimension]) -> list[Combinations]:
         """Return what the attributes among `dimensions` add to a rollup, for each foreign key."""
         return [

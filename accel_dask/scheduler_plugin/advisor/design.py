@@ -218,11 +218,12 @@ def _likely_filters(
     """
     plain = {Dimension(column.name) for column in sizes.columns if column.name not in sizes.times}
     joins = joins_of(one.column for one in content.dimensions)
+    truncated = {one.column for one in content.dimensions if one.grain}
     measured = {name for shard in sizes.profiles for name in shard.distinct}
 
     def is_likely(one: Dimension) -> bool:
         if not one.grain and (attribute := attribute_of(one.column)):
-            return attribute.join in joins
+            return attribute.join in joins and one.column not in truncated
         return one in plain or one.expression in measured
 
     used = {one for demand in demands for one in demand.requirement.dimensions if is_likely(one)}
@@ -252,9 +253,9 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
     to filter on a region or category and group by a city or brand.
     """
 
-    def rank(one: Dimension) -> tuple[bool, float, str]:
-        values = sizes.tables.values(one) or math.inf
-        return not (one.grain or one.column in sizes.times), values, one.column
+    def rank(one: Dimension) -> tuple[bool, bool, float, str]:
+        values, is_own_time = sizes.tables.values(one), one.column in sizes.times
+        return not is_own_time, not one.grain, values or math.inf, one.column
 
     return tuple(map(str, sorted(without_implied([*dimensions]), key=rank)))
 
@@ -330,6 +331,7 @@ def _dimension_sets(
     bits = {dimension: 1 << n for n, dimension in enumerate(frozenset().union(*wanted))}
     masks = [(sum(bits[d] for d in group.requirement.dimensions), group) for group in groups]
     dates = {column.name for column in sizes.columns if column.type == "DATE"}
+    dates.update(one.column for one in bits if sizes.tables.is_date(one.column))
     served: dict[Dimension, int] = {}
     savings: dict[frozenset[Dimension], float] = {}
 

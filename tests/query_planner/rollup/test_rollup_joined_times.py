@@ -1,0 +1,94 @@
+"""A rollup can truncate a time in a joined table, such as the time of an order in its lines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from planning_gateway import PlanningGateway, planning_gateway
+
+from accel_dask.query_planner.rollup.suggestions import bound_requirements
+
+ORDERS = """
+SELECT i AS id, 'c' || i % 2 AS channel,
+    CASE WHEN i % 50 > 0 THEN TIMESTAMP '2024-03-27' + to_minutes(i * 13) END AS placed,
+    timezone('UTC', placed) AS placed_at, DATE '2020-01-01' + i::INTEGER AS joined,
+    CASE WHEN i = 7 THEN TIMESTAMPTZ '9999-12-31 23:30+00' ELSE placed_at END AS due_at
+FROM range(900) t(i)
+"""
+LINES = """
+SELECT i // 4000 AS part, nullif(i // 12, 3) AS order_id, i % 7 AS items,
+    TIMESTAMP '2024-03-28' + to_minutes(i) AS packed
+FROM range(12000) t(i)
+"""
+"""Some lines have no order, and some orders have no time."""
+SITE = {"tables": {"lines": (LINES, "part"), "orders": (ORDERS, "0")}, "replicated": {"orders"}}
+CASES = [
+    ("day", "channel", "placed >= '2024-03-28' AND placed < '2024-04-02'"),
+    ("day", "channel", "placed >= '2024-03-28 10:30' AND placed < '2024-04-02 07:00'"),
+    ("day", "channel", "placed < '2024-03-28 10:30' OR placed IS NULL"),
+    ("day", "placed::date", "placed > '2024-03-28 09:00' AND packed < '2024-04-03 11:11'"),
+    ("day", "placed >= '2024-03-30 12:00'", "true"),
+    ("hour", "extract(hour FROM placed)", "placed BETWEEN '2024-03-29' AND '2024-04-01 00:10'"),
+    ("hour", "(placed_at AT TIME ZONE 'Europe/Berlin')::date", "placed_at > '2024-03-28 05:05Z'"),
+    ("hour", "(due_at AT TIME ZONE 'America/New_York')::date", "true"),
+    ("quarter", "date_trunc('quarter', joined)::date", "true"),
+    ("year", "extract(year FROM joined)", "packed >= '2024-03-29 08:00'"),
+    ("", "joined - packed::date", "true"),
+]
+
+
+@pytest.fixture(scope="module")
+def scanning() -> Iterator[PlanningGateway]:
+    with planning_gateway(1, {}, **SITE) as gateway:
+        yield gateway
+
+
+@pytest.mark.parametrize(
+    ("dialect", "join", "hosts"), [("duckdb", "LEFT JOIN", 2), ("postgres", "JOIN", 1)]
+)
+@pytest.mark.parametrize(("grain", "key", "condition"), CASES)
+def test_required_rollup_gives_the_result_of_a_scan(
+    scanning: PlanningGateway,
+    dialect: str,
+    join: str,
+    hosts: int,
+    grain: str,
+    key: str,
+    condition: str,
+) -> None:
+    sql = (
+        f"SELECT {key} AS k, count(*) AS n, sum(items) AS items FROM lines {join} orders "
+        f"ON id = order_id WHERE {condition} GROUP BY 1 ORDER BY 1"
+    )
+    scan = scanning.plan(sql, dialect)
+    routes = sorted(scan.routes, key=lambda route: route.dataset_id.name)
+    (_, required, _), *_ = bound_requirements(scan.statement, routes, scan.filtered)
+    assert max(one.grain for one in required.dimensions if "orders[" in one.column) == grain
+    rollup = f"r: {', '.join(map(str, required.dimensions))}; {', '.join(required.measures)}"
+    with planning_gateway(hosts, {"lines": [rollup]}, **SITE) as gateway:
+        plan = gateway.plan(sql, dialect)
+        assert plan.datasets[0].rollup, list(plan.rollups)
+        assert gateway.world.run(plan) == scanning.world.run(scan)
+
+
+@pytest.mark.parametrize(
+    ("items", "is_read"),
+    [
+        ("count(*), sum(items)", True),
+        ("count(placed), count(DISTINCT placed::DATE)", True),
+        ("max(placed)", False),
+        ("sum(items * hour(placed))", False),
+        ("arg_max(channel, placed)", False),
+    ],
+)
+def test_rollup_is_read_only_if_days_suffice(items: str, is_read: bool) -> None:
+    attributes = "date_trunc('day', orders[id = order_id].placed), orders[id = order_id].channel"
+    with planning_gateway(1, {"lines": [f"r: {attributes}; sum(items)"]}, **SITE) as gateway:
+        for sql, reads_rollup in (
+            (f"SELECT {items} FROM lines JOIN orders ON id = order_id", is_read),
+            ("SELECT sum(items) FROM lines", True),
+        ):
+            plan = gateway.plan(sql)
+            assert bool(plan.datasets[0].rollup) == reads_rollup
+            assert gateway.world.run(plan) == gateway.world.expected(sql)
