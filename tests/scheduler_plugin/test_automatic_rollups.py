@@ -606,6 +606,12 @@ def test_tiles_with_different_grains_of_an_attribute_get_valid_rollups() -> None
     assert all(one.dimensions[0] == DAY for one in site.rollups if DAY in one.dimensions)
 
 
+def test_expression_over_an_unsuitable_join_is_replaced_with_its_keys() -> None:
+    site = star_site(keys=())
+    site.run([star_requirement('channel < "customers[id = store].age"')], steps=3)
+    assert [one.dimensions for one in site.rollups] == [("channel", "store")]
+
+
 def test_rollup_is_sorted_by_its_coarsest_attribute() -> None:
     site = star_site()
     site.run([star_requirement(f"{CITY}, {NATION}, channel")], steps=3)

@@ -17,8 +17,9 @@ import re
 import tomllib
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
 from accel_dask.errors import ConfigError, SchemaUnsupported
@@ -95,9 +96,19 @@ class Dimension:
         name = f"rollup:#{hashlib.sha256(text.encode()).hexdigest()[:16]}"
         return Dimension(name, expression=text)
 
+    @property
+    def inputs(self) -> tuple[str, ...]:
+        """The names of the columns and attributes that the dimension reads."""
+        return _inputs_of(self.expression) if self.expression else (self.column,)
+
     def __str__(self) -> str:
         name = self.expression or str(attribute_of(self.column) or plain_or_quoted(self.column))
         return truncation(self.grain, name) if self.grain else name
+
+
+@lru_cache(maxsize=4096)
+def _inputs_of(expression: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(column.value for column in parse_expression(expression).columns))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,6 +125,11 @@ class RollupTable:
     """See `Rollup.tables`."""
     own: DimensionTable | None = None
     """The dataset itself, if the rollup has dictionaries of its values."""
+
+    @property
+    def inputs(self) -> list[str]:
+        """The names of the columns and attributes that the dimensions read."""
+        return [*dict.fromkeys(name for one, _ in self.dimensions for name in one.inputs)]
 
     @property
     def computed_sql(self) -> dict[str, str]:
@@ -306,21 +322,21 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
     dimensions, computed = [], []
     for text in rollup.dimensions:
         dimension = _dimension(where, text)
+        joined = {
+            folded(name): resolve_attribute(where, attribute, [*by_name.values()], rollup.tables)
+            for name in dimension.inputs
+            if folded(name) not in by_name and (attribute := attribute_of(name))
+        }
         if dimension.expression:
-            dimension, column, node = _computed(where, text, by_name)
-            dimensions.append((dimension, column))
+            dimension, column, node = _computed(where, text, by_name | joined)
             computed.append((column, node))
-            continue
-        attribute = attribute_of(dimension.column)
-        if attribute and folded(dimension.column) not in by_name:
-            column = resolve_attribute(where, attribute, [*by_name.values()], rollup.tables)
         else:
-            column = _find_column(where, dimension.column, by_name)
-        _check_dimension(where, dimension, column)
+            column = _find_column(where, dimension.column, by_name | joined)
+            _check_dimension(where, dimension, column)
         dimensions.append((replace(dimension, column=column.name), column))
-    declared = [column.name for _, column in dimensions]
+    declared = [name for one, _ in dimensions for name in one.inputs]
     flags = (flag for join in joins_of(declared) for flag in columns_through(join, ()))
-    dimensions += [(Dimension(flag.name), flag) for flag in flags if flag.name not in declared]
+    dimensions += [one for flag in flags if (one := (Dimension(flag.name), flag)) not in dimensions]
     stored = [_stored_measures(where, text, by_name) for text in rollup.measures]
     measures = {measure.column: measure for found in [(COUNT,), *stored] for measure in found}
     if sum(measure.function == SKETCH for measure in measures.values()) > 1:
@@ -381,10 +397,8 @@ def resolve_rollups(
 
 def _narrowed(joined: DimensionTable, table: RollupTable) -> DimensionTable:
     """Return `joined` with only the columns that the rollup `table` reads."""
-    names = [column.name for column in table.columns]
-    attributes = filter(
-        None, map(attribute_of, [*names, *(j.foreign_key for j in joins_of(names))])
-    )
+    names = [*table.inputs, *(join.foreign_key for join in joins_of(table.inputs))]
+    attributes = filter(None, map(attribute_of, names))
     used = {
         name for one in attributes if one.table == joined.name for name in (one.key, one.column)
     }
@@ -458,8 +472,12 @@ def _column_dimension(text: str) -> Dimension | None:
 
 
 def columns_in(dimensions: Iterable[str]) -> list[str]:
-    """Return the columns and attributes that `dimensions` store, with or without truncation."""
-    return [found.column for found in map(_column_dimension, dimensions) if found]
+    """Return the columns and attributes that `dimensions` read, ignoring invalid dimensions."""
+    names = list[str]()
+    for text in dimensions:
+        with suppress(ConfigError, UnsupportedExpression):
+            names += _dimension("", text).inputs
+    return names
 
 
 def _computed(

@@ -30,6 +30,7 @@ from accel_dask.model.names import folded
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
 from accel_dask.query_planner.rollup.conditions import Condition, Constants, comparisons_of
+from accel_dask.query_planner.rollup.polynomials import is_mixed
 from accel_dask.query_planner.rollup.stored import has_period, is_epoch, rollups_of
 from accel_dask.sql.bind.identity import notation, same_expression
 from accel_dask.sql.bind.scans import Scan
@@ -130,10 +131,12 @@ class ComputedDimensions:
         """
         found = [
             one
-            for _, _, one in self._around(column)
+            for node, _, one in self._around(column)
             if expressions.can_group(one.type)
             and self._is_storable(one)
             and not has_period(one, self._route)
+            # An aggregate separates a value such as `amount / rates.rate` into smaller parts.
+            and (one.type.kind is Kind.BOOLEAN or _clause_of(node) or not is_mixed(one))
         ]
         return next(filter(_reduces, reversed(found)), None)
 

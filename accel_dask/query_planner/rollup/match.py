@@ -229,7 +229,8 @@ class RollupMatch:
         self.times: Final = TimeUses(self._scope, scan, text, names)
         # A cycle would keep the statement in memory until the next garbage collection.
         resolve = partial(type(self)._measure_column, weakref.proxy(self))  # noqa: SLF001
-        self.computed: Final = ComputedDimensions(self._scope, scan, names, resolve, constants)
+        own = partial(RollupMatch._measure_column, weakref.proxy(self))
+        self.computed: Final = ComputedDimensions(self._scope, scan, names, own, constants)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
         self.correlated: list[exp.Column] = []

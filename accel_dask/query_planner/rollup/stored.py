@@ -43,6 +43,8 @@ class RollupFiles(NamedTuple):
     """The indexes of the shards whose file is in memory on a reachable executor."""
     row_sql: Mapping[str, str]
     """See `Edges.measures`."""
+    inputs: Sequence[str]
+    """Those of `RollupTable.inputs` that `row_sql` can read."""
     plain_dimensions: frozenset[str]
     """The names of the columns that are dimensions without a time grain."""
     counts: Sequence[int]
@@ -172,11 +174,15 @@ def _files(base: DatasetRoute, number: int) -> RollupFiles:
     row_sql = {column.name: measure.row_sql for measure, column in table.measures}
     row_sql |= table.computed_sql
     # Only a statement that `base` has denormalized reads an attribute; see `variants`.
-    unread = {c for _, c in table.dimensions if attribute_of(c.name)}.difference(base.columns)
+    absent = {*filter(attribute_of, table.inputs)}.difference(one.name for one in base.columns)
+    unread = (column for one, column in table.dimensions if not absent.isdisjoint(one.inputs))
     row_sql |= {column.name: f"CAST(NULL AS {column.type})" for column in unread}
+    inputs = [name for name in table.inputs if name not in absent]
     loaded = _loaded(route, frozenset())
     rows = [n or 0 for n in counts]
-    return RollupFiles(table, key, route, loaded, row_sql, plain, rows, _breadth(table, base))
+    return RollupFiles(
+        table, key, route, loaded, row_sql, inputs, plain, rows, _breadth(table, base)
+    )
 
 
 def _breadth(table: RollupTable, base: DatasetRoute) -> int:

@@ -52,6 +52,8 @@ from accel_dask.sql.types import Kind, Type
 
 _FEW_INTEGERS: Final = 20_000
 """So few integers are not truncated. They are whole hours already, or keys such as 2026030114."""
+_FEW_ATTRIBUTE_VALUES: Final = 50
+"""An attribute with so few values is stored itself, even if the query uses only an expression."""
 
 
 class TableRequirement(NamedTuple):
@@ -136,13 +138,15 @@ def _with_attributes(
     scan = Scan(tables[statement.fact], wide, ())
     places = map(statement.columns.__getitem__, filtered)
     columns = {name for table, name in places if table == statement.fact}
-    used = [one for one in statement.attributes if mentions(folded(one.name))]
-    times = {one.name for one in used if Type.of(one.type).is_time}
-    columns.update(one.name for one in used if one.name not in times)
+    used = {one.name for one in statement.attributes if mentions(folded(one.name))}
+    counts = zip(wide.columns, wide.distinct_values, strict=False)
+    reducible = {one.name for one in statement.attributes if Type.of(one.type).is_time}
+    reducible.update(column.name for column, count in counts if count > _FEW_ATTRIBUTE_VALUES)
+    columns |= used - reducible
     columns.update(str(star.joins[table].flag) for table in removed)
     found = _requirement(statement.names, scan, columns, constants)
-    if times and isinstance(found, NoMatch):  # An aggregate can need the exact times.
-        return _requirement(statement.names, scan, columns | times, constants)
+    if used & reducible and isinstance(found, NoMatch):  # An aggregate can need the exact values.
+        return _requirement(statement.names, scan, columns | used, constants)
     return found
 
 
@@ -275,6 +279,9 @@ class _Requirements(RollupMatch):
             self._record_use(name, {""})
         for call in self._calls:
             self._rewritten(call, fact)
+            for inner in call.find_all(exp.Column):  # The rewrite does not record attributes.
+                if attribute_of(self._own_column(inner, fact) or ""):
+                    self._check_use(inner, fact)
         self._first_value_edits(fact)
         for use, test in self._tests:
             if folded(use.name) in self._uses:
@@ -344,7 +351,7 @@ class _Requirements(RollupMatch):
         self._record_use(own, {"", *grains})
 
     def _measure_column(self, column: exp.Expr) -> Expression:
-        # A rollup computes nothing from an attribute, just as from the column of a joined table.
+        # No measure reads an attribute, just as none reads the column of a joined table.
         found = super()._measure_column(column)
         is_attribute = found.operator == "COLUMN" and attribute_of(found.value)
         return replace(found, table=self._whole_fact.name) if is_attribute else found

@@ -62,8 +62,7 @@ class Variant(NamedTuple, Generic[_Compiled]):
                 remedy = "select a period of whole buckets, or set spread=everywhere for that table"
                 return Miss(reason, choice.files.table.name, MATCHES, remedy)
         relations = {r.dataset_id.name: relation_of(r, r.derive(_shard_ids)) for r in self.removed}
-        names = [c.name for c in choice.files.table.columns if c.name not in edges.measures]
-        source = with_attributes(names, relations)
+        source = with_attributes(choice.files.inputs, relations)
         edges = structs.replace(edges, source=source, joined=self.removed)
         return structs.replace(choice, scan=Scan(scan.reference, scan.route, scan.shards, edges))
 
@@ -130,8 +129,7 @@ class Variants(Generic[_Compiled]):
             return known
         found = []
         for files in rollups.files:
-            stored = frozenset([column.name for _, column in files.table.dimensions])
-            removed = star.removable(partial(_is_among, stored), filtered)
+            removed = star.removable(partial(_is_among, frozenset(files.table.inputs)), filtered)
             # Compiling a variant is expensive, so skip a rollup that lacks the key of another join.
             keys = (join.flag.foreign_key for t, join in star.joins.items() if t not in removed)
             direct = (key for key in keys if any(key == column.name for column in route.columns))

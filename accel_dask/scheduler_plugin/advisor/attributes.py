@@ -21,8 +21,6 @@ from accel_dask.model.dimension_tables import dimension_table, hosts_with, with_
 from accel_dask.model.rollup_workload import Demand
 from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of
 
-_MAX_SHARE: Final = 0.5
-"""The most rows that a dimension table can have, as a fraction of the fact table's rows."""
 _MIN_KEY_SHARE: Final = 0.4
 """A column with fewer estimated values per row is not a key. The estimates are rough."""
 _MAX_CALENDAR_ROWS: Final = 50_000
@@ -83,7 +81,10 @@ class DimensionTables:
         for join in reversed(_joins_in(dimensions)):
             profile = self.profile(join.table)
             if profile is None or join.key not in profile.keys or str(join) in barred:
-                key = join.foreign_key
+                key, reading = join.foreign_key, _reading(dimensions, join)
+                dimensions = dimensions - reading | {
+                    Dimension(n) for d in reading for n in d.inputs
+                }
                 kept = (
                     d for d in dimensions if d.column != key and join not in joins_of([d.column])
                 )
@@ -139,6 +140,11 @@ class DimensionTables:
         return min(table.rows, count)
 
 
+def _reading(dimensions: frozenset[Dimension], join: Attribute) -> set[Dimension]:
+    """Return the expressions among `dimensions` that read an attribute through `join`."""
+    return {one for one in dimensions if one.expression and join in joins_of(one.inputs)}
+
+
 @lru_cache(maxsize=16_384)
 def _joins_in(dimensions: frozenset[Dimension]) -> tuple[Attribute, ...]:
     return joins_of(one.column for one in dimensions)
@@ -164,7 +170,7 @@ def _profile(view: ClusterView, fact: Epoch, name: str) -> TableProfile | None:
     replicas = [found[0] for shard in table.shards if (found := view.ready_replicas(shard))]
     rows, names = sum(one.rows for one in replicas), [column.name for column in table.columns]
     fact_rows = sum(shard.rows or 0 for shard in fact.shards)
-    if not replicas or len(replicas) < len(table.shards) or rows > _MAX_SHARE * fact_rows:
+    if not replicas or len(replicas) < len(table.shards) or rows >= fact_rows:
         return None
     counts = dict(
         zip(names, zip(*(r.distinct_values for r in replicas), strict=False), strict=False)

@@ -224,7 +224,8 @@ def _likely_filters(
     def is_likely(one: Dimension) -> bool:
         if not one.grain and (attribute := attribute_of(one.column)):
             return attribute.join in joins and one.column not in truncated
-        return one in plain or one.expression in measured
+        is_measured = one.expression in measured and {*joins_of(one.inputs)}.issubset(joins)
+        return one in plain or is_measured
 
     used = {one for demand in demands for one in demand.requirement.dimensions if is_likely(one)}
     return sorted(used, key=lambda one: (sizes.fraction(frozenset([one])), one.column))

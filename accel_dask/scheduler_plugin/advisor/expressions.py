@@ -15,6 +15,7 @@ from accel_dask.model.datasets.measures.syntax import (
     Expression,
     parse_expression,
 )
+from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.sql.functions.table import names_where
 from accel_dask.sql.types import BOOLEAN
 
@@ -32,13 +33,8 @@ _CONDITIONS: Final = frozenset([
 _parsed = lru_cache(maxsize=4096)(parse_expression)
 
 
-def inputs_of(expression: str) -> frozenset[str]:
-    """Return the names of the columns that the canonical SQL `expression` reads."""
-    return frozenset(column.value for column in _parsed(expression).columns)
-
-
-def guessed_values(expression: str, of_column: Callable[[str], float]) -> float:
-    """Guess the number of distinct values of `expression`, given that of each column."""
+def guessed_values(dimension: Dimension, of_column: Callable[[str], float]) -> float:
+    """Guess the number of distinct values of an expression, given that of each column."""
 
     def guess(node: Expression) -> float:
         if node.operator == "COLUMN":
@@ -52,4 +48,4 @@ def guessed_values(expression: str, of_column: Callable[[str], float]) -> float:
             return combinations
         return min(combinations, 2 if node.operator in _CONDITIONS else _ASSUMED_VALUES)
 
-    return min(guess(_parsed(expression)), math.prod(map(of_column, inputs_of(expression))))
+    return min(guess(_parsed(dimension.expression)), math.prod(map(of_column, dimension.inputs)))

@@ -55,7 +55,7 @@ class ShardProfile:
         """Return the number of distinct values of `dimension` in the shard."""
         if text := dimension.expression:
             return self.distinct.get(text) or guessed_values(
-                text, lambda name: self.values(Dimension(name))
+                dimension, lambda name: self.values(Dimension(name))
             )
         distinct = self.distinct.get(dimension.column, self.rows)
         seconds = self.seconds.get(dimension.column)

@@ -26,9 +26,6 @@ from accel_dask.model.rollup_workload import (
     without_bitmap,
 )
 from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, dimension_tables_of
-from accel_dask.scheduler_plugin.advisor.expressions import (
-    inputs_of,
-)
 from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of, spans_of
 from accel_dask.sql.types import Type
 
@@ -135,8 +132,8 @@ class Sizes:
         dimensions = requirement.dimensions
         scalars = {c.name for c in self.columns if is_dimension_type(c.type)} - self.times
         for one in requirement.dimensions - kept:
-            if one.expression and (names := inputs_of(one.expression)) <= scalars:
-                columns = frozenset(map(Dimension, names))
+            if one.expression and scalars.issuperset(one.inputs):
+                columns = frozenset(map(Dimension, one.inputs))
                 if all(
                     math.prod(map(shard.values, columns)) < _MIN_REDUCTION * shard.values(one)
                     for shard in self.profiles

@@ -35,7 +35,7 @@ def build_joined_rollup(
     Raises:
         ValidationFailed: If a key of a dimension table is not unique, or `build_rollup` fails.
     """
-    names, rows = [column.name for _, column in table.dimensions], shard_relation(base)
+    names, rows = table.inputs, shard_relation(base)
     relations = {one.name: _union(one.shards) for one in table.tables}
     for join in joins_of(names):
         key = quoted(join.key)
@@ -76,7 +76,7 @@ def dictionary_file(table: RollupTable) -> ShardId | None:
 
 def inputs_of(table: RollupTable, stored: ShardId | None) -> set[ShardId]:
     """Return the shards that `build_joined_rollup` reads in addition to its base shard."""
-    joined = {join.table for join in joins_of(column.name for _, column in table.dimensions)}
+    joined = {join.table for join in joins_of(table.inputs)}
     shards = {shard for one in table.tables if one.name in joined for shard in one.shards}
     return shards.union(table.own.shards if table.own and not stored else ())
 

@@ -1,4 +1,4 @@
-"""A rollup can truncate a time in a joined table, such as the time of an order in its lines."""
+"""A rollup can store a truncated time of a joined table, or an expression over its columns."""
 
 from __future__ import annotations
 
@@ -7,17 +7,19 @@ from collections.abc import Iterator
 import pytest
 from planning_gateway import PlanningGateway, planning_gateway
 
+from accel_dask.query_planner.rollup.conditions import storable_parameters
 from accel_dask.query_planner.rollup.suggestions import bound_requirements
 
 ORDERS = """
 SELECT i AS id, 'c' || i % 2 AS channel,
     CASE WHEN i % 50 > 0 THEN TIMESTAMP '2024-03-27' + to_minutes(i * 13) END AS placed,
     timezone('UTC', placed) AS placed_at, DATE '2020-01-01' + i::INTEGER AS joined,
-    CASE WHEN i = 7 THEN TIMESTAMPTZ '9999-12-31 23:30+00' ELSE placed_at END AS due_at
-FROM range(900) t(i)
+    CASE WHEN i = 7 THEN TIMESTAMPTZ '9999-12-31 23:30+00' ELSE placed_at END AS due_at,
+    nullif(i % 400, 9) AS total, 'u' || i || ['@test.com', '@a.org', '@b.org'][i % 3 + 1] AS email
+FROM range(1100) t(i)
 """
 LINES = """
-SELECT i // 4000 AS part, nullif(i // 12, 3) AS order_id, i % 7 AS items,
+SELECT i // 4000 AS part, nullif(i // 10, 3) AS order_id, i % 7 AS items,
     TIMESTAMP '2024-03-28' + to_minutes(i) AS packed
 FROM range(12000) t(i)
 """
@@ -92,3 +94,37 @@ def test_rollup_is_read_only_if_days_suffice(items: str, is_read: bool) -> None:
             plan = gateway.plan(sql)
             assert bool(plan.datasets[0].rollup) == reads_rollup
             assert gateway.world.run(plan) == gateway.world.expected(sql)
+
+
+@pytest.mark.parametrize(
+    ("dialect", "join", "hosts"), [("duckdb", "LEFT JOIN", 2), ("postgres", "JOIN", 1)]
+)
+@pytest.mark.parametrize(
+    ("key", "value", "condition"),
+    [
+        ("channel", "sum(items)", "coalesce(email, '') NOT LIKE '%@test.com'"),
+        ("split_part(email, '@', 2)", "count(*)", "packed >= '2024-03-29 08:00'"),
+        ("CASE WHEN total < 50 THEN 'small' ELSE 'large' END", "count(*)", "true"),
+        ("channel", "sum(CASE WHEN total > 100 THEN items END)", "placed < '2024-03-30 01:00'"),
+        ("channel", "count(*) FILTER (WHERE items * 50 > total)", "packed < '2024-04-01 01:00'"),
+    ],
+)
+def test_required_rollup_stores_an_expression_of_an_attribute(
+    dialect: str, join: str, hosts: int, key: str, value: str, condition: str
+) -> None:
+    sql = f"SELECT {key} AS k, {value} AS v FROM lines {join} orders ON id = order_id "
+    sql += f"WHERE {condition} GROUP BY 1 ORDER BY 1"
+    with planning_gateway(1, {}, counts_values=True, **SITE) as scanning:
+        scan = scanning.plan(sql, dialect)
+        routes = sorted(scan.routes, key=lambda route: route.dataset_id.name)
+        constants = {n: scan.values[n] for n in storable_parameters(scan.statement, routes)}
+        (_, required, _), *_ = bound_requirements(
+            scan.statement, routes, scan.filtered, None, constants
+        )
+        expected = scanning.world.run(scan)
+    assert not any(one.column.endswith(("email", "total")) for one in required.dimensions)
+    rollup = f"r: {', '.join(map(str, required.dimensions))}; {', '.join(required.measures)}"
+    with planning_gateway(hosts, {"lines": [rollup]}, counts_values=True, **SITE) as gateway:
+        plan = gateway.plan(sql, dialect)
+        assert plan.datasets[0].rollup, list(plan.rollups)
+        assert gateway.world.run(plan) == expected
