@@ -266,7 +266,7 @@ class History:
         missing = {"shared scan", *KINDS}
         keys = self._served("stores")["store"].drop_null()
         if len(keys.unique()) < len(keys):
-            missing -= {"attribute", "outer attribute"}
+            missing -= {"attribute", "outer attribute", "computed attribute"}
         if admin.find_dataset(self.cluster.view, self.sales).cold is ColdPolicy.ALLOW:
             missing.discard("dictionary")  # It needs all shards in memory.
         if user == self._user:  # No rollup replaces a left join with a table that has a row policy.

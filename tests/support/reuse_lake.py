@@ -37,9 +37,13 @@ SELECT {part} AS part, TIMESTAMP '{first}' + to_microseconds(i * {step}) AS ts,
 FROM range({rows}) t(i)
 """
 _STORES: Final = """
-SELECT i::INT AS store, 'r' || hash(i, {salt}) % 3 AS region FROM range(11) t(i)
-UNION ALL SELECT NULL, 'r1' FROM range(2)
-UNION ALL SELECT 3, 'r2' FROM range({duplicates})
+SELECT *, (hash(store, {salt}, 1) % 100)::INT AS area,
+    TIMESTAMP '2020-01-30' + to_hours((hash(store, {salt}, 2) % 96)::INT) AS opened
+FROM (
+    SELECT i::INT AS store, 'r' || hash(i, {salt}) % 3 AS region FROM range(11) t(i)
+    UNION ALL SELECT NULL, 'r1' FROM range(2)
+    UNION ALL SELECT 3, 'r2' FROM range({duplicates})
+)
 """
 """Store 11 is missing, and two stores have no key."""
 _DAYS: Final = """
@@ -66,7 +70,7 @@ GRANTS: Final = {
     ),
     "stores": Grant(
         table="stores",
-        columns=("store", "region"),
+        columns=("store", "region", "area", "opened"),
         where="region <> 'r0'",
         masks=(Mask(column="region", expression="nullif(region, 'r2')"),),
     ),
@@ -226,6 +230,11 @@ KINDS: Final = {
         "WHERE {when} GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 2"
     ),
     "outer attribute": _TILES[7],
+    "computed attribute": (
+        "SELECT date_trunc('month', opened) AS cohort, area // 50 AS size, sum(price) AS total "
+        "FROM sales JOIN stores ON sales.store = stores.store "
+        "WHERE {when} AND opened >= '2020-01-31' AND region <> 'r9' GROUP BY 1, 2 ORDER BY 1, 2"
+    ),
     "duration": "SELECT avg(date_diff('minute', ts, shipped)) AS wait FROM sales WHERE {when}",
     "guarded filter": "SELECT count(*) AS n FROM sales WHERE {when} AND quantity % 2 = 1",
     "stored condition": "SELECT count(*) AS n FROM sales WHERE {when} AND price > 12.5",
@@ -257,6 +266,10 @@ PAGE_ROLLUPS: Final = tuple(
         "logins": "; bitstring_agg(login)",
         "quantities": "quantity, price > 12.5; first(price ORDER BY ts DESC)",
         "regions": "stores[store = store].region; sum(price)",
+        "cohorts": (
+            "stores[store = store].region, date_trunc('day', stores[store = store].opened), "
+            '"stores[store = store].area" // 50; sum(price)'
+        ),
     }.items()
 )
 ROLLUP_OF: Final = {
@@ -271,6 +284,7 @@ ROLLUP_OF: Final = {
     "percentile": "quantities",
     "attribute": "regions",
     "outer attribute": "regions",
+    "computed attribute": "cohorts",
 }
 """The rollup that each kind must read. The subquery can read any rollup of `sum(price)`."""
 BY_CALENDAR: Final = (
