@@ -352,6 +352,13 @@ def test_booleans_and_empty_columns_have_few_values() -> None:
         assert distinct_values(connection, columns) == (2, 1)
 
 
+def test_column_named_rowid_does_not_bias_the_sample() -> None:
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        connection.execute("CREATE TABLE data AS SELECT 7 rowid, range % 7 FROM range(9999)")
+        columns = [Column(name=name, type="INTEGER") for name in ("rowid", "k")]
+        assert sampled_statistics(connection, columns, 9999, [1, 20]).distinct_values == (1, 7)
+
+
 def test_sample_gives_distinct_counts_and_dependencies() -> None:
     with duckdb.connect(config={"threads": "1"}) as connection:
         connection.execute(

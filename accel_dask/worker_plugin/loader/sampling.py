@@ -63,11 +63,10 @@ def sampled_statistics(
     days = {n for n, one in enumerate(columns) if Type.of(one.type).kind in _TIMESTAMPS}
     numbers = [n for n, count in enumerate(counts) if n in days or 1 < count <= _MAX_KEY_VALUES]
     values = {
-        n: f"CAST({name} AS DATE)" if n in days else name
+        n: f"CAST(c{n} AS DATE)" if n in days else f"c{n}"
         for n in sorted(numbers, key=lambda n: (n not in days, counts[n]))[:_MAX_COLUMNS]
-        for name in [quoted(columns[n].name)]
     }
-    sample, skews = _sample(connection, values, rows), []
+    sample, skews = _sample(connection, len(columns), values, rows), []
     frequencies = {number: [*Counter(hashes).values()] for number, hashes in sample.items()}
     for number in sorted(sample.keys() - days):
         own, has_null = frequencies[number], None in sample[number]
@@ -84,18 +83,21 @@ def sampled_statistics(
     return Sampled(tuple(counts), tuple(found[:_MAX_DEPENDENCIES]), tuple(filter(None, skews)))
 
 
-def _sample(connection: duckdb.DuckDBPyConnection, values: Mapping[int, str], rows: int) -> _Sample:
-    """Return a sample of the SQL expressions `values`."""
+def _sample(
+    connection: duckdb.DuckDBPyConnection, columns: int, values: Mapping[int, str], rows: int
+) -> _Sample:
+    """Return a sample of the SQL expressions `values`, which call the columns c0, c1 and so on."""
     if not values or not rows:
         return {}
-    hashes = ", ".join(
-        f"list(CASE WHEN {x} IS NOT NULL THEN hash({x}) END)" for x in values.values()
-    )
-    # With a single hash, the sample would be biased for data that was generated with hash(i).
-    (lists,) = connection.execute(
-        f"SELECT {hashes} FROM main.data WHERE hash(hash(rowid)) % {1 + rows // _SAMPLE_ROWS} = 0"  # noqa: S608
+    lists = (f"list(CASE WHEN {x} IS NOT NULL THEN hash({x}) END)" for x in values.values())
+    # The aliases keep a column from hiding `rowid`. With a single hash, the sample would be biased
+    # for data that was generated with hash(i).
+    aliases = ", ".join(f"c{number}" for number in range(columns))
+    (found,) = connection.execute(
+        f"SELECT {', '.join(lists)} FROM main.data AS data({aliases}) "  # noqa: S608 - no user text
+        f"WHERE hash(hash(rowid)) % {1 + rows // _SAMPLE_ROWS} = 0"
     ).fetchall()
-    return dict(zip(values, lists, strict=True))
+    return dict(zip(values, found, strict=True))
 
 
 def _with_key_counts(
