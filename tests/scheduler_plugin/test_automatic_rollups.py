@@ -612,6 +612,22 @@ def test_expression_over_an_unsuitable_join_is_replaced_with_its_keys() -> None:
     assert [one.dimensions for one in site.rollups] == [("channel", "store")]
 
 
+def test_expression_whose_build_fails_is_replaced_with_its_attribute() -> None:
+    site, tile = star_site(), star_requirement(f'ln("{CITY}") > 2')
+    site.cause = MissingCause.FAILED
+    site.run([tile], steps=2)
+    site.cause = None
+    site.run([tile], steps=3)
+    assert [one.dimensions for one in site.rollups] == [(CITY,)]
+
+
+@pytest.mark.parametrize(("other", "is_exact"), [("channel", True), ("product", False)])
+def test_period_on_an_attribute_with_few_values_needs_no_edges(other: str, is_exact: bool) -> None:
+    site, tile = star_site(), star_requirement(f"date_trunc('month', {SINCE}), {other}")
+    site.run([replace(tile, periods=frozenset([SINCE]))], steps=3)
+    assert (SINCE in site.rollups[0].dimensions) == is_exact
+
+
 def test_rollup_is_sorted_by_its_coarsest_attribute() -> None:
     site = star_site()
     site.run([star_requirement(f"{CITY}, {NATION}, channel")], steps=3)

@@ -7,7 +7,7 @@ foreign key instead, and the query keeps the join. The functions here have no si
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Mapping, Set
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache, partial
 from typing import Final
@@ -76,39 +76,45 @@ class DimensionTables:
         return tuple((one.name, one.version) for one in self.added_to(rollup).tables)
 
     def feasible(self, demand: Demand, barred: Container[str] = ()) -> Demand:
-        """Return `demand` with foreign keys for the joins that are impossible or `barred`."""
+        """Return `demand` without the joins and expressions that are impossible or `barred`.
+
+        A join is replaced with its foreign key, and an expression with its inputs.
+        """
         dimensions = demand.requirement.dimensions
+        if failing := {one for one in dimensions if one.expression and one.expression in barred}:
+            dimensions = _with_inputs(dimensions, failing)
         for join in reversed(_joins_in(dimensions)):
             profile = self.profile(join.table)
             if profile is None or join.key not in profile.keys or str(join) in barred:
-                key, reading = join.foreign_key, _reading(dimensions, join)
-                dimensions = dimensions - reading | {
-                    Dimension(n) for d in reading for n in d.inputs
-                }
-                kept = (
-                    d for d in dimensions if d.column != key and join not in joins_of([d.column])
-                )
-                dimensions = frozenset([*kept, Dimension(key)])
+                reading = {one for one in dimensions if join in joins_of(one.inputs)}
+                inputs = _with_inputs(dimensions, reading | {Dimension(join.foreign_key)})
+                dimensions = frozenset(one for one in inputs if join not in joins_of(one.inputs))
         if dimensions is demand.requirement.dimensions:
             return demand
         return replace(demand, requirement=replace(demand.requirement, dimensions=dimensions))
 
     def values(self, dimension: Dimension) -> float:
         """Return the number of distinct values of an attribute, or 0 for any other column."""
-        attribute = attribute_of(dimension.column)
-        profile = attribute and self.profile(attribute.table)
-        if attribute is None or profile is None:
+        profile, column = self._source(dimension.column)
+        if profile is None:
             return 0
-        own = Dimension(attribute.column, dimension.grain)
-        return profile.statistics.values(own) if attribute.column else 1
+        return profile.statistics.values(Dimension(column, dimension.grain)) if column else 1
+
+    def seconds(self, name: str) -> float:
+        """Return the length of the range of a time attribute, or 0 for any other column."""
+        profile, column = self._source(name)
+        return profile.statistics.seconds.get(column, 0) if profile else 0
 
     def is_date(self, name: str) -> bool:
         """Return whether `name` is an attribute of the type DATE."""
+        profile, column = self._source(name)
+        columns = profile.table.columns if profile else ()
+        return any(one.name == column and one.type == "DATE" for one in columns)
+
+    def _source(self, name: str) -> tuple[TableProfile | None, str]:
+        """Return the table of the attribute `name`, and the name of the column in that table."""
         attribute = attribute_of(name)
-        profile = attribute and self.profile(attribute.table)
-        if attribute is None or profile is None:
-            return False
-        return any(c.name == attribute.column and c.type == "DATE" for c in profile.table.columns)
+        return (self.profile(attribute.table), attribute.column) if attribute else (None, "")
 
     def combinations(self, dimensions: frozenset[Dimension]) -> list[Combinations]:
         """Return what the attributes among `dimensions` add to a rollup, for each foreign key."""
@@ -140,9 +146,11 @@ class DimensionTables:
         return min(table.rows, count)
 
 
-def _reading(dimensions: frozenset[Dimension], join: Attribute) -> set[Dimension]:
-    """Return the expressions among `dimensions` that read an attribute through `join`."""
-    return {one for one in dimensions if one.expression and join in joins_of(one.inputs)}
+def _with_inputs(dimensions: frozenset[Dimension], old: Set[Dimension]) -> frozenset[Dimension]:
+    """Replace the dimensions `old` with the exact values of the columns that they read."""
+    names = {name for one in old for name in one.inputs}
+    kept = (one for one in dimensions - old if one.column not in names)
+    return frozenset([*kept, *map(Dimension, names)])
 
 
 @lru_cache(maxsize=16_384)

@@ -22,7 +22,6 @@ from typing import Final
 
 from accel_dask.errors import AccelError
 from accel_dask.model.codec import digest
-from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.measures.bitmaps import (
     parse_bitmap,
@@ -206,9 +205,9 @@ class _Choice:
     def __init__(self, ledger: RollupLedger, facts: Facts) -> None:
         self._facts = facts
         self._now_ns = ledger.at_ns
-        suspects = (text for one in ledger.rejections for text in one.suspects)
-        self._barred = {*facts.duplicates, *filter(attribute_of, suspects)}
-        """The joins that rollups must not replace. `_rebuilt` adds joins and dictionaries."""
+        suspects = {text for one in ledger.rejections for text in one.suspects}
+        self._barred = {*facts.duplicates, *(suspects - with_dictionary(suspects))}
+        """The joins and expressions that rollups must not store; see also `_rebuilt`."""
         chosen = map(self._measured, map(self._rebuilt, ledger.chosen))
         self.ledger = replace(ledger, chosen=tuple(chosen))
         self._demands = [

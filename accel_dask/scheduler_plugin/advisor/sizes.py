@@ -44,6 +44,7 @@ _SPARSE_BITS: Final = 100
 _MIN_KEY_FRACTION: Final = 0.01
 """A column might identify an entity such as a visit if it has this many values for each row."""
 _KEY_MARGIN: Final = 1.1
+_MAX_EXACT_FRACTION: Final = 0.05
 _MIN_REDUCTION: Final = 5
 """An expression becomes a dimension only if its columns have this many times as many values."""
 
@@ -127,9 +128,15 @@ class Sizes:
     ) -> RollupRequirement:
         """Replace each expression that is not in `kept` with its columns, if they have few values.
 
-        The columns make a rollup hardly larger, and serve more queries.
+        The columns make a rollup hardly larger, and serve more queries. Likewise, store the exact
+        times of an attribute that selects a period if they are few. Its edges would need the join.
         """
         dimensions = requirement.dimensions
+        periods = {*filter(attribute_of, requirement.periods)}
+        buckets = {one for one in dimensions - kept if one.grain and one.column in periods}
+        exact = dimensions - buckets | {Dimension(one.column) for one in buckets}
+        if buckets and self.fraction(exact) <= _MAX_EXACT_FRACTION:
+            dimensions = exact
         scalars = {c.name for c in self.columns if is_dimension_type(c.type)} - self.times
         for one in requirement.dimensions - kept:
             if one.expression and scalars.issuperset(one.inputs):
@@ -175,7 +182,7 @@ class Sizes:
 
     def bucket_rows(self, dimension: Dimension) -> float:
         """Estimate the number of dataset rows per bucket of a time dimension, or 0 if unknown."""
-        seconds = self.spans.get(dimension.column)
+        seconds = self.spans.get(dimension.column) or self.tables.seconds(dimension.column)
         if not dimension.grain or not seconds:
             return 0.0
         return self.rows * min(1.0, GRAIN_SECONDS[dimension.grain] / seconds)
