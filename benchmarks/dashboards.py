@@ -206,8 +206,10 @@ def rollup(options: argparse.Namespace) -> Iterator[Measurement]:
         connect(server.uri) as connection,
     ):
         preload(plain)
+        # A fast machine would otherwise use up all periods, of which there are 5,400 rounds.
+        early = itertools.cycle(itertools.islice(rounds, 4000))
         server.warm_up(
-            lambda _: [fetch(connection, sql) for sql, _ in next(rounds)], options.learn_seconds
+            lambda _: [fetch(connection, sql) for sql, _ in next(early)], options.learn_seconds
         )
         started_at = time.time()
         while time.time() - started_at < (options.seconds or 10):
