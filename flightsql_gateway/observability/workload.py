@@ -63,7 +63,7 @@ _MAX_QUEUED: Final = 64
 _STALE_SECONDS: Final = 600.0
 """A report is discarded if the master has not collected it within this time."""
 _MAX_COMBINATIONS: Final = 32
-"""The number of variants for which a statement's requirements are kept."""
+"""The number of combinations of filters for which a statement's requirements are kept."""
 RECURRING_ROUNDS: Final = 3
 """A condition can become a dimension once its constant has occurred in this many rounds.
 
@@ -73,6 +73,7 @@ _MAX_CONSTANTS: Final = 1024
 _EPOCH: Final = attrgetter("epoch")
 
 _Filtered = frozenset[tuple[int, str]]
+_Epochs = tuple[int, ...]
 _Requirements = tuple[TableRequirement, ...]
 
 
@@ -80,8 +81,6 @@ class _Variant(NamedTuple):
     """What the requirements of a run depend on, apart from its compiled statement."""
 
     filtered: _Filtered
-    epochs: tuple[int, ...]
-    """The epochs that the run has read. Their statistics determine the bounds of bitmaps."""
     constants: tuple[tuple[int, str], ...]
     """The number and the value of each parameter that has a recurring constant."""
 
@@ -89,13 +88,14 @@ class _Variant(NamedTuple):
 class _Analysis(NamedTuple):
     parameters: Mapping[int, str]
     """See `storable_parameters`."""
-    requirements: Memo[_Variant, _Requirements]
+    requirements: Memo[_Variant, tuple[_Epochs, _Requirements]]
+    """They hold only for their epochs, whose statistics determine the bounds of bitmaps."""
 
 
 class _Run(NamedTuple):
     statement: ref[Names]
     filtered: _Filtered
-    epochs: tuple[int, ...]
+    epochs: _Epochs
     values: Sequence[str]
     cpu_ms: float
     rollups: tuple[tuple[DatasetId, str], ...]
@@ -148,7 +148,7 @@ class _TenantQueries:
         recurring = [
             (n, run.values[n]) for n, one in columns if self.is_recurring(one, run.values[n])
         ]
-        return _Variant(run.filtered, run.epochs, tuple(recurring))
+        return _Variant(run.filtered, tuple(recurring))
 
     def take_earned_seconds(self) -> float:
         """Return the CPU seconds added to the analysis budget since the last call."""
@@ -160,12 +160,13 @@ class _TenantQueries:
 
 @dataclass(slots=True)
 class _Sample:
-    """The sampled statements of one queue that have not been analyzed before."""
+    """The sampled statements of one queue that have no current analysis."""
 
     weight: float
     """Each query in the sample represents this many executed queries."""
-    waiting: list[tuple[tuple[Names, _Variant], list[_Run]]] = field(default_factory=list)
-    analyzed: list[tuple[_Requirements, list[_Run]]] = field(default_factory=list)
+    waiting: list[tuple[tuple[Names, _Variant], list[_Run], bool]] = field(default_factory=list)
+    """Each group of runs, and whether it is new, as opposed to analyzed for other epochs."""
+    analyzed: list[tuple[_Requirements, list[_Run], bool]] = field(default_factory=list)
 
 
 class WorkloadSampler:
@@ -265,9 +266,9 @@ class WorkloadSampler:
         yield True
         while unfinished := [sample for sample in own if sample.waiting]:
             for sample in unfinished:
-                (statement, variant), group = sample.waiting.pop()
-                found = _reportable(statement, variant, tenant, routing, queries.analyzed)
-                sample.analyzed.append((found, group))
+                key, group, is_new = sample.waiting.pop()
+                found = _reportable(*key, group[-1].epochs, tenant, routing, queries.analyzed)
+                sample.analyzed.append((found, group, is_new))
                 yield True
 
     def _sample(self, queue: _Queue, queries: _TenantQueries) -> _Sample:
@@ -283,8 +284,9 @@ class WorkloadSampler:
         sample = _Sample(weight)
         for (statement, variant), group in groups.items():
             known = queries.analyzed.get(statement)
-            if known is None or (requirements := known.requirements.get(variant)) is None:
-                sample.waiting.append(((statement, variant), group))
+            epochs, requirements = (known and known.requirements.get(variant)) or (None, ())
+            if epochs != group[-1].epochs:
+                sample.waiting.append(((statement, variant), group, epochs is None))
             else:
                 self._count(requirements, group, weight)
         # Each group's chance to be analyzed next is proportional to its CPU time.
@@ -293,10 +295,10 @@ class WorkloadSampler:
 
     def _extrapolate(self, sample: _Sample) -> None:
         """Count the analyzed queries, and scale up their counts to cover the skipped queries."""
-        left_out_ms = sum(_cpu_ms(group) for _, group in sample.waiting)
-        for requirements, group in sample.analyzed:
+        left_out_ms = sum(_cpu_ms(group) for _, group, _ in sample.waiting)
+        for requirements, group, is_new in sample.analyzed:
             factor = 1 + left_out_ms / len(sample.analyzed) / _cpu_ms(group)
-            self._count(requirements, group, sample.weight * factor, firsts=factor)
+            self._count(requirements, group, sample.weight * factor, firsts=factor * is_new)
 
     def _count(
         self,
@@ -350,6 +352,7 @@ def _cpu_ms(runs: list[_Run]) -> float:
 def _reportable(
     names: Names,
     variant: _Variant,
+    epochs: _Epochs,
     tenant: TenantId,
     routing: RoutingTable,
     analyzed: MutableMapping[Names, _Analysis],
@@ -369,7 +372,8 @@ def _reportable(
     except Exception as error:  # A bug in the analysis must not affect the gateway's registration.
         log.exception("Cannot analyze a query for rollups.", exc_info=without_text(error))
     known = analyzed.setdefault(names, _Analysis(parameters, Memo(_MAX_COMBINATIONS)))
-    return known.requirements.put(variant, requirements)
+    known.requirements.put(variant, (epochs, requirements))
+    return requirements
 
 
 def _fits(found: TableRequirement, routing: RoutingTable) -> bool:

@@ -250,4 +250,6 @@ def test_requirements_follow_the_statistics_of_a_new_epoch() -> None:
         used = structs.replace(first.datasets[0], epoch=EpochNumber(epoch))
         counter.ran(replace(first, datasets=(used,)), 20)
         counter.report(0, lambda routing=routing: routing, reports.extend)
-        assert f"bitstring_agg(store, {bounds})" in reports[0].counts[0].requirement.measures
+        (found,) = reports[0].counts
+        assert f"bitstring_agg(store, {bounds})" in found.requirement.measures
+        assert found.firsts == (epoch == 1)
