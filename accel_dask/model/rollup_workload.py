@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence, Set
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import accumulate
@@ -147,6 +147,13 @@ def dimensions_for(argument: str) -> frozenset[Dimension]:
         node.operands[:2] if node.operator == "CASE" and node.operands[2:] == (NULL,) else [node]
     )
     return frozenset(Dimension.of(part) for part in parts if part.columns)
+
+
+def with_inputs(dimensions: frozenset[Dimension], old: Set[Dimension]) -> frozenset[Dimension]:
+    """Replace the dimensions `old` with the exact values of the columns that they read."""
+    names = {name for one in old for name in one.inputs}
+    kept = (one for one in dimensions - old if one.column not in names)
+    return frozenset([*kept, *map(Dimension, names)])
 
 
 def without_bitmap(requirement: RollupRequirement, measure: str) -> RollupRequirement:

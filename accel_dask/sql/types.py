@@ -139,6 +139,10 @@ class Type:
         return self.kind in {Kind.DATE, Kind.TIMESTAMP, Kind.TIMESTAMPTZ}
 
     @property
+    def is_timestamp(self) -> bool:
+        return self.kind in {Kind.TIMESTAMP, Kind.TIMESTAMPTZ}
+
+    @property
     def is_unsigned(self) -> bool:
         return self.kind is Kind.INTEGER and self.name.startswith("U")
 

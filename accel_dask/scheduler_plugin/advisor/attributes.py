@@ -7,7 +7,7 @@ foreign key instead, and the query keeps the join. The functions here have no si
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Mapping, Set
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache, partial
 from typing import Final
@@ -18,7 +18,7 @@ from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.rollup import Dimension
 from accel_dask.model.dimension_tables import dimension_table, hosts_with, with_found_tables
-from accel_dask.model.rollup_workload import Demand
+from accel_dask.model.rollup_workload import Demand, with_inputs
 from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of
 
 _MIN_KEY_SHARE: Final = 0.4
@@ -82,12 +82,12 @@ class DimensionTables:
         """
         dimensions = demand.requirement.dimensions
         if failing := {one for one in dimensions if one.expression and one.expression in barred}:
-            dimensions = _with_inputs(dimensions, failing)
+            dimensions = with_inputs(dimensions, failing)
         for join in reversed(_joins_in(dimensions)):
             profile = self.profile(join.table)
             if profile is None or join.key not in profile.keys or str(join) in barred:
                 reading = {one for one in dimensions if join in joins_of(one.inputs)}
-                inputs = _with_inputs(dimensions, reading | {Dimension(join.foreign_key)})
+                inputs = with_inputs(dimensions, reading | {Dimension(join.foreign_key)})
                 dimensions = frozenset(one for one in inputs if join not in joins_of(one.inputs))
         if dimensions is demand.requirement.dimensions:
             return demand
@@ -144,13 +144,6 @@ class DimensionTables:
                 if key not in own and not table.is_determined(key, own):
                     count *= min(table.values(key), self._combinations(child, dimensions))
         return min(table.rows, count)
-
-
-def _with_inputs(dimensions: frozenset[Dimension], old: Set[Dimension]) -> frozenset[Dimension]:
-    """Replace the dimensions `old` with the exact values of the columns that they read."""
-    names = {name for one in old for name in one.inputs}
-    kept = (one for one in dimensions - old if one.column not in names)
-    return frozenset([*kept, *map(Dimension, names)])
 
 
 @lru_cache(maxsize=16_384)

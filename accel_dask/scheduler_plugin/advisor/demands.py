@@ -53,15 +53,16 @@ def with_counts(
     decay = 0.5 ** (max(0, now_ns - ledger.at_ns) / HALF_LIFE_NS)
     current = _with_bounds_of(counts)
     demands = {
-        current(demand.requirement): replace(
+        requirement: replace(
             demand,
-            requirement=current(demand.requirement),
+            requirement=requirement,
             queries=demand.queries * decay,
             assumed=demand.assumed * decay,
             firsts=demand.firsts * decay,
         )
         for demand in ledger.demands
         if demand.queries * decay >= _MIN_DEMAND
+        for requirement in [current(demand.requirement)]
     }
     for count in counts:
         requirement = current(count.requirement)

@@ -21,7 +21,7 @@ from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, serves
 from accel_dask.model.datasets.unix_times import ticks_of_column
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.advisor.expressions import guessed_values
-from accel_dask.sql.types import DATE, Type
+from accel_dask.sql.types import Type
 
 _MIN_SPREAD_SECONDS: Final = 10 * 86_400
 _MAX_SKEWS: Final = 4
@@ -129,7 +129,7 @@ def profile_of(replicas: Sequence[Replica], columns: Sequence[Column]) -> ShardP
         distinct,
         spans_of(replicas, columns),
         dependents,
-        {one.name for one in columns if Type.of(one.type).is_time and one.type != DATE.name},
+        {one.name for one in columns if Type.of(one.type).is_timestamp},
         {names[skew.column]: skew for skew in largest.skews},
     )
 

@@ -23,6 +23,7 @@ from accel_dask.model.rollup_workload import (
     RollupRequirement,
     dimensions_for,
     serves_all,
+    with_inputs,
     without_bitmap,
 )
 from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, dimension_tables_of
@@ -134,7 +135,7 @@ class Sizes:
         dimensions = requirement.dimensions
         periods = {*filter(attribute_of, requirement.periods)}
         buckets = {one for one in dimensions - kept if one.grain and one.column in periods}
-        exact = dimensions - buckets | {Dimension(one.column) for one in buckets}
+        exact = with_inputs(dimensions, buckets)
         if buckets and self.fraction(exact) <= _MAX_EXACT_FRACTION:
             dimensions = exact
         scalars = {c.name for c in self.columns if is_dimension_type(c.type)} - self.times

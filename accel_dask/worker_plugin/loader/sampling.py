@@ -35,8 +35,6 @@ _MIN_FREQUENCY: Final = 8
 _MIN_SKEW: Final = 1.5
 """A skewed column has this many times more values than a uniform one with the same entropy."""
 
-_TIMESTAMPS: Final = frozenset([Kind.TIMESTAMP, Kind.TIMESTAMPTZ])
-
 _Sample = Mapping[int, Sequence[int | None]]
 """The hashes of the sampled values, by the index of their column. Timestamps count as days."""
 
@@ -60,7 +58,7 @@ def sampled_statistics(
     `distinct` has DuckDB's estimates, which can be five times too high for strings.
     """
     counts = _with_key_counts(connection, columns, rows, distinct)
-    days = {n for n, one in enumerate(columns) if Type.of(one.type).kind in _TIMESTAMPS}
+    days = {n for n, one in enumerate(columns) if Type.of(one.type).is_timestamp}
     numbers = [n for n, count in enumerate(counts) if n in days or 1 < count <= _MAX_KEY_VALUES]
     values = {
         n: f"CAST(c{n} AS DATE)" if n in days else f"c{n}"
@@ -71,10 +69,8 @@ def sampled_statistics(
     for number in sorted(sample.keys() - days):
         own, has_null = frequencies[number], None in sample[number]
         # If hardly any value occurs only once, the sample has missed hardly any.
-        is_complete = distinct[number] <= _MAX_VALUES and _SINGLES_RATIO * countOf(own, 1) < len(
-            own
-        )
-        if is_complete or sum(own) == rows:
+        has_few_singles = _SINGLES_RATIO * countOf(own, 1) < len(own)
+        if (has_few_singles and distinct[number] <= _MAX_VALUES) or sum(own) == rows:
             counts[number] = len(own) - has_null
         skews.append(_skew(number, own, counts[number] + has_null))
     found = [*_dependencies(sample, frequencies, rows)]
@@ -131,7 +127,7 @@ def _dependencies(
     sample: _Sample, frequencies: Mapping[int, Sequence[int]], rows: int
 ) -> Iterator[tuple[int, int]]:
     """Yield the pairs of columns in which nearly every value of the first determines the second."""
-    chances = {n: 1 - sum((f / sum(own)) ** 2 for f in own) for n, own in frequencies.items()}
+    chances = {n: 1 - sum((f / len(sample[n])) ** 2 for f in frequencies[n]) for n in sample}
     for first, keys in sample.items():
         seen: dict[int, int] = {}
         pairs = ((seen.setdefault(key, at), at) for at, key in enumerate(keys) if key is not None)
