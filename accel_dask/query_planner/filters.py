@@ -22,7 +22,7 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import is_simple_in_filter
 from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
-from accel_dask.sql.nodes import conjuncts_of
+from accel_dask.sql.nodes import clauses_of, conditions_of, conjuncts_of
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.optional_filters import has_optional_filters
 from accel_dask.sql.rewrites.pull_up import required_span
@@ -155,9 +155,13 @@ def filter_of(names: Names, pruning: Pruning) -> Filter | None:
     if not isinstance(select, exp.Select) or (where := select.args.get("where")) is None:
         return None
     text, tables, columns = SplicedText(parsed, ()), list(names.scans.values()), []
+    has_residual = any(x.text("side") and conditions_of(x)[1:] for x in clauses_of(select, "joins"))
     for node in where.find_all(exp.Column):
         found = names.table_column(node)
         if found is None or node.db or Type.of(found[1].type).kind not in _KINDS:
+            return None
+        # A rollup can replace such a join, but then only the tile can compute the table's columns.
+        if has_residual and not names.bindings.keeps_rows(found[0].reference.node, select):
             return None
         columns.append((tables.index(found[0]), found[1].name))
     span = text.span(where.this)

@@ -27,6 +27,8 @@ from accel_dask.sql.types import FLOATS, Type
 
 MAX_SHARDS: Final = 32
 """The maximum number of shards of a dimension table. Each rollup's record lists all of them."""
+MIN_KEY_SHARE: Final = 0.4
+"""A column with fewer estimated values per row is not a key. The estimates are rough."""
 NAME: Final = rf'(?:(?!""(?!")){QUOTED_NAME}|[^\W\d]\w*)'
 """A regular expression for a name in a rollup's declaration."""
 _ATTRIBUTE: Final = re.compile(

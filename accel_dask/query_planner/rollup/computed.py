@@ -22,6 +22,7 @@ from accel_dask.model.datasets.measures.syntax import (
     KEEPS_VALUES,
     Expression,
     UnsupportedExpression,
+    is_filtered,
     is_strict,
 )
 from accel_dask.model.datasets.rollup import RollupTable
@@ -232,6 +233,8 @@ def _reduces(node: Expression) -> bool:
     is_scaled = node.operator == "/" and not node.operands[1].columns
     is_time = node.operator in {"+", "-", "coalesce"} and node.type.is_time
     if is_time or is_scaled or is_epoch(node):  # The number of values stays about the same.
+        return False
+    if is_filtered(node) and node.operands[1].operator == "COLUMN":  # Store both parts instead.
         return False
     if node.operator == "coalesce":  # One dimension is smaller than one for each operand.
         is_several = node.type.kind is Kind.BOOLEAN or len({one.key for one in node.columns}) > 1

@@ -7,22 +7,26 @@ becomes a SELECT on a *denormalized* table, which has the attributes as further 
     SELECT "stores[id = store].region" AS region, sum(price) FROM sales
     WHERE "stores[id = store]" GROUP BY "stores[id = store].region"
 
-The two are equivalent if the key is unique. The denormalized table does not exist, so the new
-statement can run only on a rollup, whose build has proven that the key is unique.
+The denormalized table does not exist, so the new statement can run only on a rollup. If the build
+of that rollup has proven that the key is unique, two more kinds of joins can be removed:
+
+    store IN (SELECT id FROM stores WHERE c)   becomes   "stores[id = store]" AND c
+    LEFT JOIN stores ON store = id AND c       makes each column   CASE WHEN c THEN column END
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.errors import QueryError
 from accel_dask.model.datasets.attributes import (
+    MIN_KEY_SHARE,
     Attribute,
     attribute_of,
     can_join,
@@ -35,11 +39,12 @@ from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.prune.bounds import bounds_of, set_joined_bounds
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
+from accel_dask.query_planner.rollup.semi_joins import semi_joins_of
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key
-from accel_dask.sql.compose import Sql, concatenated
-from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.compose import Sql, concatenated, joined
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_unnamed_field
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.nodes import (
@@ -76,7 +81,7 @@ class _Equality(NamedTuple):
     columns: tuple[TableColumn, TableColumn]
     condition: exp.Expr | None
     clause: exp.Expr
-    """The JOIN or WHERE that has the comparison."""
+    """The JOIN or WHERE that has the comparison, or the `SemiJoin.test`."""
 
 
 class _Join(NamedTuple):
@@ -86,6 +91,8 @@ class _Join(NamedTuple):
     foreign_key: TableColumn
     condition: exp.Expr | None
     is_inner: bool
+    residual: Sequence[exp.Expr] = ()
+    """The further conditions of a left join or a semi join, which a matching row must satisfy."""
 
 
 class Denormalized(NamedTuple):
@@ -105,15 +112,17 @@ class Denormalized(NamedTuple):
 class Star:
     """A table of a SELECT, and the tables that the SELECT joins with it on what may be keys."""
 
-    def __init__(self, names: Names, fact: int) -> None:
+    def __init__(self, names: Names, fact: int, routes: Sequence[DatasetRoute]) -> None:
         """Analyze the SELECT that reads the table with the index `fact`; see `star_of`."""
         self.fact: Final = fact
         self._names, self._scans = names, list(names.scans.values())
         select, text = own_select(self._scans[fact].reference.node), SplicedText(names.parsed, ())
-        if select is None or not select.args.get("joins") or not names.bindings.is_complete:
+        if select is None or not names.bindings.is_complete:
             raise Unsafe
+        semi_joins = {id(one.table): one for one in semi_joins_of(select, names)}
+        require(semi_joins or select.args.get("joins"))
         # The match also rejects `*`, `x.f()` and more.
-        require(not RollupMatch(select, self._scans[fact], text, names).correlated)
+        correlated = RollupMatch(select, self._scans[fact], text, names).correlated
         require(names.bindings.keeps_rows(self._scans[fact].reference.node, select))
         self._select, self._scope = select, SelectScope(select, names)
         self._clauses = clauses_of(select, "from_", "joins")
@@ -127,8 +136,9 @@ class Star:
         self._numbers = {
             id(scan.reference.node): number
             for number, scan in enumerate(self._scans)
-            if scan.reference.node.parent_select is select
+            if scan.reference.node.parent_select is select or id(scan.reference.node) in semi_joins
         }
+        self._semi_joins = {self._numbers[node]: one for node, one in semi_joins.items()}
         self._types = {
             (number, column.name): column
             for number in self._numbers.values()
@@ -143,6 +153,7 @@ class Star:
         self._fixed: set[int] = set()
         """The tables that must remain, because a reference to them cannot be replaced."""
         self._references = list(self._find_references())
+        self._correlated = list(self._find_correlated(correlated))
         self._has_sets = bool(names.parsed.find_all(exp.Rollup, exp.Cube, exp.GroupingSets))
         # DuckDB compares grouping keys by their spelling, so two spellings must not become one.
         spellings = {
@@ -153,27 +164,50 @@ class Star:
         require(len(spellings) == len({column for column, _, _ in spellings}))
         self.joins: Final[dict[int, _Join]] = {}
         """The joins by the index of their dimension table. Each follows the joins that it needs."""
-        self._find_joins(fact, list(self._equalities()))
+        self._find_joins(list(self._equalities()), routes)
+
+    def with_nulls(self, routes: Sequence[DatasetRoute]) -> frozenset[int]:
+        """Return the tables that must remain, because a NOT IN would see NULL in `routes`."""
+
+        def has_nulls(table: int, name: str) -> bool:
+            column = [one.name for one in routes[table].columns].index(name)
+            return bool(bounds_of(routes[table], column).nulls)
+
+        return frozenset(
+            table
+            for table, one in self._semi_joins.items()
+            if one.operands and not one.is_filter and table in self.joins
+            for owner, foreign_key in [self.joins[table].foreign_key]
+            if owner != self.fact
+            or has_nulls(owner, foreign_key)
+            or has_nulls(table, self.joins[table].flag.key)
+        )
 
     def removable(
-        self, is_stored: Callable[[int, Column], bool], filtered: Collection[TableColumn]
+        self,
+        is_stored: Callable[[int, Column], bool],
+        filtered: Collection[TableColumn],
+        with_nulls: frozenset[int],
     ) -> frozenset[int]:
         """Return the dimension tables that a rollup can replace.
 
         `is_stored` returns whether the rollup has an attribute, given the index of its dimension
         table. `filtered` has the columns that separately compiled filters read.
         """
-        found = set(self.joins) - self._fixed
+        found = set(self.joins) - self._fixed - with_nulls
+        found -= {table for table, _ in filtered if self._restricted(table)}
         while True:
-            keys = {id(self.joins[table].condition) for table in found}
-            used = {
-                one for node, one in self._references if id(_comparison_of(node)) not in keys
-            }.union(filtered, (j.foreign_key for t, j in self.joins.items() if t not in found))
+            used = {column for _, column in self._uses(found)}
+            used.update(filtered, (j.foreign_key for t, j in self.joins.items() if t not in found))
+            tests = (self.joins[table].residual for table in found & self._semi_joins.keys())
+            used.update(filter(None, map(self._column, _columns_in(chain(*tests)))))
             stored = {self._origin(one) for one in used if one[0] in found}
+            needed = {table for subquery, table in self._correlated if subquery not in found}
             lacking = {
                 table
                 for table in found
-                if self.joins[table].foreign_key[0] not in {self.fact, *found}
+                if table in needed
+                or self.joins[table].foreign_key[0] not in {self.fact, *found}
                 or not all(
                     is_stored(table, column)
                     for column in columns_through(
@@ -210,7 +244,11 @@ class Star:
 
     # Analysis
 
-    def _column(self, key: Key | None) -> TableColumn | None:
+    def _column(self, node: exp.Expr) -> TableColumn | None:
+        """Return the column of a dataset that `node` refers to, if any."""
+        return self._column_at(self._names.bindings.find(node))
+
+    def _column_at(self, key: Key | None) -> TableColumn | None:
         number = self._numbers.get(id(key[0].node)) if key is not None else None
         if key is None or number is None:
             return None
@@ -229,8 +267,8 @@ class Star:
                 # Several tables have this name. ORDER BY could also take it for a result column.
                 alike = (one for one in items if folded(one.name) == found[1])
                 require(all(names.bindings.find(one) == key for one in alike))
-                require(self._column(key) and can_replace(node, select, names))
-            if (column := self._column(key)) is not None:
+                require(self._column(node) and can_replace(node, select, names))
+            if (column := self._column(node)) is not None:
                 if not can_replace(node, select, names):
                     self._fixed.add(column[0])
                 yield node, column
@@ -239,45 +277,103 @@ class Star:
             elif found[0] in scope.scans:  # a field of a struct
                 self._fixed.add(self._numbers[id(scope.scans[found[0]].reference.node)])
 
+    def _find_correlated(self, nodes: Sequence[exp.Column]) -> Iterator[tuple[int | None, int]]:
+        """Yield the table of each semi join, or None, with each table that its subquery reads."""
+        tables = {id(one.table.parent_select): table for table, one in self._semi_joins.items()}
+        for node in nodes:
+            # Without the other tables, the name of a USING column could mean another column.
+            column, found = self._column(node), self._scope.resolve(node)
+            if column is None or found is None or not found[0]:
+                raise Unsafe
+            yield tables.get(id(node.parent_select)), column[0]
+
     def _equalities(self) -> Iterator[_Equality]:
-        columns = {id(node): column for node, column in self._references}
         for at, clause in enumerate(clauses_of(self._select, "joins", "where"), 1):
-            for condition in conditions_of(clause):
-                is_negated = type(condition) is exp.Not
-                test = unparenthesized(condition.this) if is_negated else condition
-                sides = [columns.get(id(unparenthesized(x))) for x in test.iter_expressions()]
-                if type(test) is (exp.NEQ if is_negated else exp.EQ) and sides[0] and sides[1]:
-                    yield _Equality((sides[0], sides[1]), condition, clause)
+            yield from self._equalities_in(conditions_of(clause), clause)
             for name in [folded(one.name) for one in clause.args.get("using") or ()]:
                 owners = [one for one in self._scope.sources[: at + 1] if name in one.columns]
-                sides = [self._column((one, name)) for one in owners]
+                sides = [self._column_at((one, name)) for one in owners]
                 if len(sides) == 2 and sides[0] and sides[1]:
                     yield _Equality((sides[0], sides[1]), None, clause)
+        for table, (test, _, _, conditions, operands) in self._semi_joins.items():
+            sides = [*map(self._column, operands)]
+            if not operands:
+                yield from self._equalities_in(conditions, test)
+            elif sides[0] and sides[1] and sides[1][0] == table:
+                yield _Equality((sides[0], sides[1]), test, test)
 
-    def _find_joins(self, parent: int, equalities: Sequence[_Equality]) -> None:
-        known = len(self.joins)
-        for columns, condition, clause in equalities:
-            foreign_key, key = columns if columns[0][0] == parent else columns[::-1]
-            if foreign_key[0] != parent or key[0] in {self.fact, *self.joins}:
-                continue
-            scan = self._scans[key[0]]
-            own = scan.reference.node.parent
-            assert own is not None
-            if own is self._clauses[0] and self._clauses[1].text("side") == "RIGHT":
-                own = self._clauses[1]
-            is_inner = not own.text("side")
-            terms = len(conditions_of(own)) + len(own.args.get("using") or ())
-            # An outer join must have no other condition, and USING has no text to keep one in.
-            is_whole = clause is own and terms == 1
-            is_plain = is_inner and not clause.text("side") and not own.args.get("using")
-            is_first = own.arg_key == "from_" and clause.this is self._scans[parent].reference.node
-            if not (is_whole or (is_plain and (condition or is_first))):
-                continue
-            if can_join(self._types[key], self._types[foreign_key]):
-                flag = Attribute(scan.route.dataset_id.name, key[1], self._name(foreign_key))
-                self.joins[key[0]] = _Join(flag, foreign_key, condition, is_inner)
-        for table in list(self.joins)[known:]:
-            self._find_joins(table, equalities)
+    def _equalities_in(self, conditions: list[exp.Expr], clause: exp.Expr) -> Iterator[_Equality]:
+        for condition in conditions:
+            is_negated = type(condition) is exp.Not
+            test = unparenthesized(condition.this) if is_negated else condition
+            sides = [self._column(unparenthesized(x)) for x in test.iter_expressions()]
+            if type(test) is (exp.NEQ if is_negated else exp.EQ) and sides[0] and sides[1]:
+                yield _Equality((sides[0], sides[1]), condition, clause)
+
+    def _find_joins(self, equalities: Sequence[_Equality], routes: Sequence[DatasetRoute]) -> None:
+        """Fill `joins`. Of several equalities with a table, use the one with the likeliest key."""
+
+        def rank(found: tuple[int, _Join]) -> tuple[float, int, str]:
+            route, flag = routes[found[0]], found[1].flag
+            counts = zip(route.columns, route.distinct_values, strict=False)
+            values = sum(count for column, count in counts if column.name == flag.key)
+            rows = max([1, *(shard.rows or 0 for shard in route.shards)])
+            return -min(MIN_KEY_SHARE, values / rows), len(flag.path), str(flag) * (values > 0)
+
+        while found := [
+            (key[0], join)
+            for one in equalities
+            for foreign_key, key in (one.columns, one.columns[::-1])
+            if foreign_key[0] in {self.fact, *self.joins} - self._semi_joins.keys()
+            and key[0] not in {self.fact, *self.joins}
+            and (join := self._join(foreign_key, key, one))
+        ]:
+            self.joins.update([min(found, key=rank)])
+
+    def _join(self, foreign_key: TableColumn, key: TableColumn, on: _Equality) -> _Join | None:
+        """Return the join with the table of `key`, or None if `on` does not define that join."""
+        scan, (_, condition, clause) = self._scans[key[0]], on
+        own, semi_join = scan.reference.node.parent, self._semi_joins.get(key[0])
+        assert own is not None
+        if own is self._clauses[0] and any(x.text("side") == "RIGHT" for x in self._clauses):
+            own = self._clauses[1]
+        is_inner = not (semi_join or own.text("side"))
+        if is_inner:
+            # USING has no text in which to keep another key.
+            is_whole = clause is own and len(own.args.get("using") or ()) <= 1
+            is_plain = isinstance(clause, _FILTERS) and not clause.text("side")
+            parent = self._scans[foreign_key[0]].reference.node
+            is_first = own.arg_key == "from_" and clause.this is parent
+            is_plain &= not own.args.get("using") and bool(condition or is_first)
+            is_valid, others = is_whole or is_plain, []
+        else:
+            others = semi_join.conditions if semi_join else conditions_of(own)
+            is_valid = clause is (semi_join.test if semi_join else own)
+            is_valid &= len(own.args.get("using") or ()) <= 1
+            # The conditions move to other clauses, so each name in them must be qualified.
+            is_valid &= not any(one.find(exp.Query, exp.Dot, exp.Lambda) for one in others)
+            is_valid &= all(
+                self._column(x) and not is_unnamed_field(x) for x in _columns_in(others)
+            )
+        if not is_valid or not can_join(self._types[key], self._types[foreign_key]):
+            return None
+        flag = Attribute(scan.route.dataset_id.name, key[1], self._name(foreign_key))
+        residual = [one for one in others if one is not condition]
+        return _Join(flag, foreign_key, condition, is_inner, residual)
+
+    def _uses(self, removed: Iterable[int]) -> list[tuple[exp.Column, TableColumn]]:
+        """Return the references outside the conditions that define the joins with `removed`."""
+        joins = [self.joins[table] for table in removed]
+        parts = (part for join in joins for part in (join.condition, *join.residual) if part)
+        inside = {*map(id, _columns_in(parts))}
+        return [pair for pair in self._references if id(pair[0]) not in inside]
+
+    def _restricted(self, table: int) -> list[int]:
+        """Return the tables whose residual conditions decide whether `table` has a matching row."""
+        join = self.joins.get(table)
+        if join is None or join.is_inner:
+            return []
+        return self._restricted(join.foreign_key[0]) + [table] * bool(join.residual)
 
     def _origin(self, column: TableColumn) -> TableColumn:
         """Return the foreign key if `column` is a key that always equals it, or else `column`."""
@@ -294,19 +390,47 @@ class Star:
 
     # Rewriting
 
+    def _value(self, column: TableColumn, removed: Collection[int], inside: int = -1) -> str:
+        """Return the SQL for `column`, in the residual conditions of the table `inside` if any."""
+        if column[0] not in removed:
+            return qualified(self._scans[column[0]].reference.node.alias_or_name, column[1])
+        table, _ = column = self._origin(column)
+        sql = qualified(self._scans[self.fact].reference.node.alias_or_name, self._name(column))
+        if not self._restricted(table) or table in self._restricted(inside):
+            return sql
+        require(inside < 0)  # Nested conditions could grow exponentially.
+        return Sql("CASE WHEN {} THEN {} END", joined(" AND ", self._tests(table, removed)), sql)
+
+    def _tests(self, table: int, removed: Collection[int]) -> Iterator[str]:
+        """Yield the SQL of the conditions under which the stored row of `table` is a match."""
+        for owner in self._restricted(table):
+            for condition in self.joins[owner].residual:
+                edits = [
+                    replacing(node, self._value(column, removed, owner))
+                    for node in _columns_in([condition])
+                    if (column := self._column(node))
+                ]
+                text = SplicedText(self._names.parsed, numbered_marks(self._names.parsed))
+                yield Sql("({})", text.cut(*required_span(condition), edits))
+
+    def _is_matched(self, table: int, removed: Collection[int]) -> str:
+        """Return the SQL that replaces an inner join or a semi join with `table`."""
+        join, alias = self.joins[table], self._scans[self.fact].reference.node.alias_or_name
+        tests = [*self._tests(join.foreign_key[0] if join.is_inner else table, removed)]
+        sql = joined(" AND ", [qualified(alias, str(join.flag)), *tests])
+        if (semi_join := self._semi_joins.get(table)) is None:
+            return Sql("({})", sql) if tests else sql
+        if tests and not semi_join.is_filter:
+            sql = Sql("coalesce({}, false)", sql)
+        return Sql("(NOT {})" if semi_join.is_negated else "({})", sql)
+
     def _edits(self, removed: Collection[int]) -> list[Edit]:
-        names, select = self._names, self._select
-        alias = self._scans[self.fact].reference.node.alias_or_name
-        keys = {id(self.joins[table].condition) for table in removed}
-        edits = []
-        for node, column in self._references:
-            if id(_comparison_of(node)) in keys:
-                continue
-            if column[0] in removed:
-                edits.append(replacing(node, qualified(alias, self._name(self._origin(column)))))
-            elif self._scope.resolve(node) == ("", folded(node.name)):
-                owner = self._scans[column[0]].reference.node.alias_or_name
-                edits.append(replacing(node, qualified(owner, column[1])))
+        names, select, joins = self._names, self._select, [self.joins[t] for t in removed]
+        edits = [
+            replacing(node, self._value(column, removed))
+            for node, column in self._uses(removed)
+            if column[0] in removed or self._scope.resolve(node) == ("", folded(node.name))
+        ]
         marks = numbered_marks(names.parsed)
         aliases = list(name_edits(select, edits, SplicedText(names.parsed, marks), names))
         kept = [one for one in self._clauses if self._numbers.get(id(one.this)) not in removed]
@@ -316,13 +440,15 @@ class Star:
         require(not any(condition.find(exp.Query) for condition in moved))
         # Any USING that disappears must be the join of a removed table.
         using = sum(len(one.args.get("using") or ()) for one in dropped)
-        require(using == sum(self.joins[table].condition is None for table in removed))
-        flags = []
+        require(using == sum(join.condition is None for join in joins))
+        keys, flags = {id(part) for one in joins for part in (one.condition, *one.residual)}, []
         for table, join in self.joins.items():
-            if table in removed and join.is_inner:
-                flag = qualified(alias, str(join.flag))
-                if join.condition is not None and not any(join.condition is c for c in moved):
-                    edits.append(replacing(join.condition, flag))
+            semi_join = self._semi_joins.get(table)
+            if table in removed and (join.is_inner or semi_join):
+                flag, old = self._is_matched(table, removed), join.condition
+                old = semi_join.test if semi_join else old
+                if old is not None and not any(old is condition for condition in moved):
+                    edits.append(replacing(old, flag))
                 else:
                     flags.append(flag)
         text = SplicedText(names.parsed, [*marks, *edits])
@@ -354,19 +480,23 @@ class Star:
         return Edit(start=start, end=end, replacement=concatenated(*parts))
 
 
-def star_of(names: Names, fact: int) -> Star | None:
-    """Return the star around the table with the index `fact`, or None if no join is removable."""
+def star_of(names: Names, fact: int, routes: Sequence[DatasetRoute]) -> Star | None:
+    """Return the star around the table with the index `fact`, or None if no join is removable.
+
+    The statistics in `routes` only choose among the equalities of a join. The result is valid for
+    any rows.
+    """
     with suppress(Unsafe, NoMatch, RecursionError):
-        if (star := Star(names, fact)).joins:
+        if (star := Star(names, fact, routes)).joins:
             return star
     return None
 
 
 def with_attributes_of(
-    route: DatasetRoute, attributes: Sequence[Column], joined: Sequence[DatasetRoute]
+    route: DatasetRoute, attributes: Sequence[Column], others: Sequence[DatasetRoute]
 ) -> DatasetRoute:
-    """Return `route` with `attributes` as further columns, and their statistics from `joined`."""
-    tables, counts, times = {one.dataset_id.name: one for one in joined}, [], {}
+    """Return `route` with `attributes` as further columns, and their statistics from `others`."""
+    tables, counts, times = {one.dataset_id.name: one for one in others}, [], {}
     for number, column in enumerate(attributes, len(route.columns)):
         attribute = attribute_of(column.name)
         if attribute is None or not attribute.column:
@@ -384,13 +514,5 @@ def with_attributes_of(
     return wide
 
 
-def _comparison_of(column: exp.Expr) -> exp.Expr:
-    """Return the node that has `column` as an operand, or the NOT around that node."""
-    node = _enclosing(column)
-    return outer if type(outer := _enclosing(node)) is exp.Not else node
-
-
-def _enclosing(node: exp.Expr) -> exp.Expr:
-    while isinstance(node.parent, exp.Paren):
-        node = node.parent
-    return node.parent or node
+def _columns_in(parts: Iterable[exp.Expr]) -> Iterator[exp.Column]:
+    return (node for part in parts for node in part.find_all(exp.Column))

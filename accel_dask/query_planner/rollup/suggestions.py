@@ -124,11 +124,13 @@ def _with_attributes(
     constants: Constants,
 ) -> RollupRequirement | NoMatch | None:
     """Return what a table's rollup needs to replace the joins with smaller tables, if any."""
-    star = star_of(names, fact) if rows[fact] > min(rows) else None
+    star = star_of(names, fact, routes) if rows[fact] > min(rows) else None
     if star is None:
         return None
     removed = star.removable(
-        lambda table, column: rows[table] < rows[fact] and is_dimension_type(column.type), filtered
+        lambda table, column: rows[table] < rows[fact] and is_dimension_type(column.type),
+        filtered,
+        star.with_nulls(routes),
     )
     statement = star.without(removed, Quota()) if removed else None
     if statement is None:

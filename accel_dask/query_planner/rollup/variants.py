@@ -86,12 +86,13 @@ class Variants(Generic[_Compiled]):
         compile_lock: LockProvider,
     ) -> Iterator[Variant[_Compiled]]:
         """Yield the variants that might read a rollup of the table with the index `fact`."""
-        star = self._stars.compute(fact, compile_lock, partial(star_of, self._names, fact))
+        current = [scan.route for scan in scans]
+        star = self._stars.compute(fact, compile_lock, partial(star_of, self._names, fact, current))
         if star is None:
             return
         own = scans[fact]
-        for removed in self._candidates(star, own.route, arguments):
-            routes = [scans[table].route for table in removed]
+        for removed in self._candidates(star, current, arguments):
+            routes = [current[table] for table in removed]
             usable = [is_current(rollup, routes) for rollup in own.route.rollups]
             if not any(usable):
                 continue
@@ -119,17 +120,19 @@ class Variants(Generic[_Compiled]):
         return found and (found, self._compile(found.names))
 
     def _candidates(
-        self, star: Star, route: DatasetRoute, arguments: Arguments
+        self, star: Star, routes: Sequence[DatasetRoute], arguments: Arguments
     ) -> list[frozenset[int]]:
-        """Return the sets of dimension tables that one of the rollups of `route` can replace."""
+        """Return the sets of dimension tables that one of the fact table's rollups can replace."""
+        route, with_nulls = routes[star.fact], star.with_nulls(routes)
         rollups = route.derive(rollups_of)
         filtered = frozenset([column for _, one, _ in arguments.filters for column in one.columns])
-        key = star.fact, rollups.keys, filtered
+        key = star.fact, rollups.keys, filtered, with_nulls
         if (known := self._removable.get(key)) is not None:
             return known
         found = []
         for files in rollups.files:
-            removed = star.removable(partial(_is_among, frozenset(files.table.inputs)), filtered)
+            is_stored = partial(_is_among, frozenset(files.table.inputs))
+            removed = star.removable(is_stored, filtered, with_nulls)
             # Compiling a variant is expensive, so skip a rollup that lacks the key of another join.
             keys = (join.flag.foreign_key for t, join in star.joins.items() if t not in removed)
             direct = (key for key in keys if any(key == column.name for column in route.columns))

@@ -13,7 +13,7 @@ from functools import cache, lru_cache, partial
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.attributes import Attribute, attribute_of, joins_of
+from accel_dask.model.datasets.attributes import MIN_KEY_SHARE, Attribute, attribute_of, joins_of
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.rollup import Dimension
@@ -21,8 +21,6 @@ from accel_dask.model.dimension_tables import dimension_table, hosts_with, with_
 from accel_dask.model.rollup_workload import Demand, with_inputs
 from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of
 
-_MIN_KEY_SHARE: Final = 0.4
-"""A column with fewer estimated values per row is not a key. The estimates are rough."""
 _MAX_CALENDAR_ROWS: Final = 50_000
 _MAX_CLUSTERED_SHARE: Final = 0.6
 
@@ -176,5 +174,5 @@ def _profile(view: ClusterView, fact: Epoch, name: str) -> TableProfile | None:
     counts = dict(
         zip(names, zip(*(r.distinct_values for r in replicas), strict=False), strict=False)
     )
-    keys = {name for name in names if not 0 < sum(counts.get(name, ())) < _MIN_KEY_SHARE * rows}
+    keys = {name for name in names if not 0 < sum(counts.get(name, ())) < MIN_KEY_SHARE * rows}
     return TableProfile(table, profile_of(replicas, table.columns), keys)

@@ -89,10 +89,40 @@ daily | sales | select region, count(*), sum(price) from stores right outer join
 star | sales | select brand, region, count(*) from products right join sales using (sku) left join stores on store = id group by 1, 2
 roles | sales | select a.region, b.region, count(*) from sales, stores a, stores b where a.id = store and b.id = origin and a.region <> b.region group by 1, 2
 daily, star | sales | select region, count(*) from sales join stores on store = id group by 1 union all select brand, count(*) from sales join products using (sku) group by 1
- | sales stores | select region, count(*) from sales left join stores on store = id and region = 'r0' group by 1
+daily | sales | select region, count(*) from sales left join stores on store = id and region = 'r0' group by 1
+daily | sales | select region, count(*) from stores right join sales on store = id and region = 'r0' group by 1
+daily | sales | select count(*) from sales left join stores on name = 1 and store = id where ts < '2024-01-03'
+star | sales | select brand, count(brand), max(price) from sales f left join products p on p.sku = f.sku and pack = channel where brand is distinct from 'b0' group by brand order by brand
+star | sales | select brand as pack, count(*) from sales f left join (from products where pack = 1) p on p.sku = f.sku group by 1
+snow | sales | select n.name, s.name, count(*) from sales left join stores s on store = id and s.name = 1 left join nations n on s.nation = n.nation group by 1, 2
+snow | sales | select n.name, count(*) from sales left join stores s on store = id and s.name = 0 join nations n on s.nation = n.nation group by 1
+mixed | sales products | select nation, brand, count(*) from sales f join products p on p.sku = f.sku left join stores on store = id and nation > pack group by 1, 2
+daily | sales | select count(*), sum(price) from sales where store in (select id from stores where region = 'r1')
+daily | sales | select count(*) from sales where store = any (select distinct s.id as region from stores s) or ts < '2024-01-02'
+daily | sales | select count(*) from sales where exists (select 1 from stores where id = store and region <> 'r0' limit 1)
+daily | sales | select count(*) from sales where not exists (select * from stores sales where id = store and region <> 'r0')
+daily | sales | select count(*) from sales where (exists (select id from stores where store = id and region = 'r0')) is false
+daily | sales stores | select count(*) from sales where store in (select id from stores where region = 'r1') and ts > '2024-01-02 01:00'
+star | sales | select channel, count(*) from sales where sku not in (select sku from products where pack = 1) group by 1
+star | sales | select count(*) from sales where sku <> all (select sku from products where pack = channel)
+star | sales | select region, count(*) from sales join stores on store = id where not (sku in (select sku from products where brand = 'b0') and channel = 1) group by 1
+snow | sales | select count(*) from sales left join stores s on store = id and s.name = 1 where nation in (select nation from nations where name = 'n1')
+mixed | sales products | select nation, count(*) from sales f join stores on store = id where exists (from products p where p.sku > f.sku and pack = 1) group by 1
+ | sales stores | select count(*) from sales where store not in (select id from stores where region = 'r1')
+ | sales stores | select count(*) from sales where origin not in (select id from stores where region = 'r1')
+ | sales stores | select count(*) from sales where (store in (select id from stores where region = 'r1')) is null
+ | sales stores | select count(*) from sales where store in (select id from stores where region = 'r1' order by id limit 3)
+ | sales stores | select count(*) from sales where store in (select max(id) from stores where region = 'r1')
+ | sales stores | select count(*) from sales where store in (select origin from stores where region = 'r1')
+ | sales stores | select count(*) from sales where store > any (select id from stores where region = 'r1')
+ | sales stores | select count(*) from sales where exists (select count(*) from stores where id = store)
+ | sales stores | select count(*) from sales where exists (select 1 from stores where id = store limit 0)
+ | sales stores | select count(*) from sales where exists (select 1 from stores where id = store offset 1)
+ | sales stores | select count(*) from sales where exists (select 1 from stores where id = store or region = 'r1')
+ | sales stores | select store in (select id from stores where region = 'r1'), count(*) from sales group by store
+ | sales stores | select region, count(*) from sales join stores s on store = id where exists (from stores o where o.id > s.name) group by 1
  | sales stores | select region, count(*) from sales left join stores on true where store = id group by 1
  | sales stores | select region, count(*) from sales right join stores on store = id group by 1
- | sales stores | select region, count(*) from stores right join sales on store = id and region = 'r0' group by 1
  | sales stores | select region, count(*) from stores right join sales on channel = 0 where store = id group by 1
  | sales stores twice | select region, count(*) from stores join twice on name = twice.channel right join sales on store = id group by 1
  | sales stores twice | select region, count(*) from stores right join twice on name = twice.channel + 1 join sales on store = id group by 1
@@ -138,8 +168,9 @@ def star_world(plain: duckdb.DuckDBPyConnection, hosts: int, *rollups: str) -> S
         half = len(table) // 2
         cuts[name] = [table[:half], table[half:]] if name in {"sales", "stores"} else [table]
     whole = TABLES.keys() - {"sales"}
+    known = {"ts", "store", "origin", "sku", "id", "channel", "nation"}
     return world_of(
-        random.Random(1), plain, cuts, whole, hosts, {"ts"}, {"sales": rollups}, is_regular=True
+        random.Random(1), plain, cuts, whole, hosts, known, {"sales": rollups}, is_regular=True
     )
 
 
@@ -182,6 +213,32 @@ def test_statement_reads_attributes(world: SpreadWorld, rollup: str, tables: str
     ]
 
 
+def random_semi_join(rng: random.Random, outer: list[str]) -> str:
+    """Return an IN or EXISTS condition, whose subquery can also read the columns `outer`."""
+    table, key, foreign_keys, own = rng.choice(
+        [
+            ("stores", "id", ["store", "f.origin"], ["region", "name", "nation"]),
+            ("products", "sku", ["f.sku", "sku"], ["brand", "pack"]),
+            ("nations", "nation", ["s.nation", "f.channel"], ["name"]),
+            ("twice", "channel", ["f.channel"], ["label"]),
+        ]
+    )
+    alias, foreign_key = rng.choice(["x", "x", "s", "f"]), rng.choice(foreign_keys)
+    tests = [
+        rng.choice([*own, *own, rng.choice(outer)])
+        + rng.choice([" IS NULL", "::VARCHAR LIKE '%0'"])
+        for _ in range(rng.choice([0, 1, 1, 2]))
+    ]
+    if rng.random() < 0.5:
+        where = " AND ".join([*tests, f"{alias}.{key} = {foreign_key}"])
+        sql = f"EXISTS (SELECT 1 FROM {table} {alias} WHERE {where})"
+    else:
+        where = f" WHERE {' AND '.join(tests)}" * bool(tests)
+        operator = rng.choice(["IN", "IN", "NOT IN", "= ANY", "<> ALL"])
+        sql = f"{foreign_key} {operator} (SELECT {key} FROM {table} {alias}{where})"
+    return rng.choice(["{}", "{}", "NOT {}", "({} OR f.channel = 0)", "({}) IS NULL"]).format(sql)
+
+
 def random_star(rng: random.Random) -> str:
     """Return a statement with random joins, in which names often collide. It may be invalid."""
     joins = {
@@ -217,6 +274,7 @@ def random_star(rng: random.Random) -> str:
         return rng.choice(columns) + rng.choice([" IS NULL", " IS NOT NULL", "::VARCHAR > '0'"])
 
     source, where = tables[0], [test() for _ in range(rng.choice([0, 0, 1]))]
+    where += [random_semi_join(rng, columns) for _ in range(rng.choice([0, 0, 1, 2]))]
     for table in tables[1:]:
         kinds = [",", " JOIN", " JOIN", " LEFT JOIN", *[" RIGHT JOIN"] * 2 * (table == "sales f")]
         on, kind = conditions[table], rng.choice(kinds)
@@ -226,7 +284,7 @@ def random_star(rng: random.Random) -> str:
             source += f", {table}"
             where.append(on)
         else:
-            source += f"{kind} {table} ON {on}" + f" AND {test()}" * (rng.random() < 0.2)
+            source += f"{kind} {table} ON {on}" + f" AND {test()}" * (rng.random() < 0.3)
     keys = rng.sample(columns, rng.choice([1, 2]))
     names = [column.rpartition(".")[2] for column in columns]
     items = [key + f" AS {rng.choice(names)}" * (rng.random() < 0.25) for key in keys]
