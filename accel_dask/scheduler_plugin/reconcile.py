@@ -12,13 +12,14 @@ timeout from `Ages.exceeds` expires. A decision must therefore read all of its i
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
 from typing import Final
 
-from accel_dask.errors import NO_ROOM_CODES, CommitConflict, QuotaExceeded
+from accel_dask.errors import NO_ROOM_CODES, VIOLATIONS, CommitConflict, QuotaExceeded
 from accel_dask.model.checking import check_report, checking_gateway, declared_checks
 from accel_dask.model.cluster import ClusterView, Versioned
 from accel_dask.model.commit import Change, Commit, Delete, Put, Requirement, apply_commit
@@ -231,6 +232,10 @@ class _Planned:
                 taken += [commit] if self.take(commit) else []
         except _NextRound:
             view.expire()
+        except Exception as error:  # noqa: BLE001 - a bug must not stop the other datasets
+            view.expire()
+            where = "".join(traceback.format_tb(error.__traceback__))
+            VIOLATIONS.report(f"The decision for {dataset} raised {type(error).__name__}:\n{where}")
         self._placements += bool(taken) and dataset in self._placed
         return tuple(taken) or None
 

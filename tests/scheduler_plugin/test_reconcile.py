@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from simulated_world import SECOND, World, change_quota, make_dataset, shard_task, spread_dataset
@@ -546,3 +547,19 @@ def test_missing_dataset_reports_executor_failure() -> None:
     world.put_executor(world.plans("host-1")[-1], ExecutorState.FAILED, "no credentials")
     (route,) = build_routing(world.view).datasets.values()
     assert "host-1: no credentials" in route.missing_because
+
+
+@pytest.mark.violates("acme.broken raised ZeroDivisionError")
+def test_bug_in_the_decision_for_one_dataset_does_not_block_the_others() -> None:
+    world, broken = world_with(), make_dataset(name="broken")
+    world.declare(broken)
+    world.publish(FLIGHTS, ["a"])
+
+    def commits(_: object, dataset: DatasetId) -> list[object]:
+        if dataset == broken.dataset_id:
+            raise ZeroDivisionError
+        return []
+
+    with patch(f"{reconcile.__module__}.rollup_commits", commits):
+        world.settle()
+    assert world.serving_number(FLIGHTS) == 1
