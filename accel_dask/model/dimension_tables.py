@@ -7,10 +7,10 @@ from dataclasses import replace
 from functools import partial
 
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.attributes import MAX_SHARDS, joins_of
+from accel_dask.model.datasets.attributes import MAX_SHARDS
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.measures.bitmaps import MAX_DICTIONARY_SHARDS, with_dictionary
-from accel_dask.model.datasets.rollup import columns_in
+from accel_dask.model.datasets.rollup import joins_in
 from accel_dask.model.ids import DatasetId, TenantId, WorkerId
 
 
@@ -28,7 +28,7 @@ def dimension_table(view: ClusterView, fact: DatasetId, name: str) -> DimensionT
 
 def dependencies(dataset: str, rollup: Rollup) -> dict[str, str]:
     """Map each join and each bitmap with a dictionary in `rollup` to the table that it reads."""
-    joins = {str(join): join.table for join in joins_of(columns_in(rollup.dimensions))}
+    joins = {text: join.table for text, join in joins_in(rollup).items()}
     return joins | dict.fromkeys(with_dictionary(rollup.measures), dataset)
 
 

@@ -14,7 +14,7 @@ import math
 from bisect import bisect_right
 from collections.abc import Container, Iterable, Sequence, Set
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, reduce
 from itertools import accumulate
 from typing import Final
 
@@ -23,7 +23,7 @@ from accel_dask.model.datasets.attributes import attribute_of
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.measures.bitmaps import BITS_PER_ROW, bitmaps_in
 from accel_dask.model.datasets.measures.syntax import NULL, parse_expression
-from accel_dask.model.datasets.rollup import Dimension, rollup_table
+from accel_dask.model.datasets.rollup import Dimension, attributes_in, repeating_joins, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 
@@ -64,6 +64,8 @@ class RollupRequirement:
     """The cost of one rollup row without its bitmaps, relative to one row of the dataset."""
     bits_per_row: int = BITS_PER_ROW
     """The number of bits in its bitmaps that cost as much as one row of the dataset."""
+    unique_joins: frozenset[str] = frozenset()
+    """The match flags of the joins that a rollup can replace only if their keys are unique."""
 
     @property
     def formulas(self) -> frozenset[str]:
@@ -115,8 +117,9 @@ def serves(own: Dimension, other: Dimension) -> bool:
 
 @lru_cache(maxsize=16_384)
 def serves_all(own: frozenset[Dimension], others: frozenset[Dimension]) -> bool:
-    """Return whether every dimension in `others` can be derived from some dimension in `own`."""
-    return all(any(serves(one, other) for one in own) for other in others - own)
+    """Return whether a rollup with the dimensions `own` can serve a query that needs `others`."""
+    has_joins = repeating_joins(own).issubset(one.column for one in others)
+    return has_joins and all(any(serves(one, other) for one in own) for other in others - own)
 
 
 def merged(
@@ -166,6 +169,17 @@ def without_bitmap(requirement: RollupRequirement, measure: str) -> RollupRequir
         measures=measures,
         bits_per_row=requirement.bits_per_row if bitmaps_in(measures) else BITS_PER_ROW,
     )
+
+
+def without_measures(requirement: RollupRequirement, old: Set[str]) -> RollupRequirement:
+    """Return `requirement` with the attributes that the measures `old` read as dimensions instead.
+
+    A gateway also reports the measures that a query needs in that case.
+    """
+    requirement = reduce(without_bitmap, bitmaps_in(frozenset(old)), requirement)
+    attributes = frozenset(Dimension(name) for text in old for name in attributes_in(text))
+    dimensions = merged(requirement.dimensions, attributes, ())
+    return replace(requirement, dimensions=dimensions, measures=requirement.measures - old)
 
 
 @dataclass(frozen=True, slots=True)

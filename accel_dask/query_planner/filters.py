@@ -14,10 +14,12 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import unix_columns
 from accel_dask.query_planner.prune.shards import Pruning
+from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import is_simple_in_filter
 from accel_dask.sql.functions.table import SESSION_WORDS
@@ -155,13 +157,9 @@ def filter_of(names: Names, pruning: Pruning) -> Filter | None:
     if not isinstance(select, exp.Select) or (where := select.args.get("where")) is None:
         return None
     text, tables, columns = SplicedText(parsed, ()), list(names.scans.values()), []
-    has_residual = any(x.text("side") and conditions_of(x)[1:] for x in clauses_of(select, "joins"))
     for node in where.find_all(exp.Column):
-        found = names.table_column(node)
+        found = _column_of(node, select, names)
         if found is None or node.db or Type.of(found[1].type).kind not in _KINDS:
-            return None
-        # A rollup can replace such a join, but then only the tile can compute the table's columns.
-        if has_residual and not names.bindings.keeps_rows(found[0].reference.node, select):
             return None
         columns.append((tables.index(found[0]), found[1].name))
     span = text.span(where.this)
@@ -174,6 +172,17 @@ def filter_of(names: Names, pruning: Pruning) -> Filter | None:
     if len({table for table, _ in columns}) > 1:  # The tile must have the conditions of its joins.
         return None
     return Filter(SqlTemplate.parse(text.cut(*span)), pruning, tuple(columns), names)
+
+
+def _column_of(node: exp.Column, select: exp.Select, names: Names) -> tuple[Scan, Column] | None:
+    """Return the dataset column that `node` refers to, unless only a tile can compute it.
+
+    That is the case if a rollup replaces an outer join that has further conditions; see `stars`.
+    """
+    found, joins = names.table_column(node), clauses_of(select, "joins")
+    is_optional = found and not names.bindings.keeps_rows(found[0].reference.node, select)
+    has_residual = any(join.text("side") and conditions_of(join)[1:] for join in joins)
+    return None if is_optional and has_residual else found
 
 
 def conjunct_literals(parsed: ParsedQuery) -> frozenset[int]:

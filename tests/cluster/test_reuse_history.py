@@ -38,6 +38,7 @@ from reuse_lake import (
     BY_CALENDAR,
     GRANTS,
     KINDS,
+    LEFT_JOINS,
     PAGE_ROLLUPS,
     ROLLUP_OF,
     ShopLake,
@@ -266,11 +267,11 @@ class History:
         missing = {"shared scan", *KINDS}
         keys = self._served("stores")["store"].drop_null()
         if len(keys.unique()) < len(keys):
-            missing -= {"attribute", "outer attribute", "computed attribute"}
+            missing -= {kind for kind, name in ROLLUP_OF.items() if name == "regions"}
         if admin.find_dataset(self.cluster.view, self.sales).cold is ColdPolicy.ALLOW:
             missing.discard("dictionary")  # It needs all shards in memory.
-        if user == self._user:  # No rollup replaces a left join with a table that has a row policy.
-            missing.discard("outer attribute")
+        if user == self._user:
+            missing -= LEFT_JOINS
 
         last: dict[str, tuple[str, str]] = {}
 
@@ -440,7 +441,7 @@ class History:
         self._publish("stores")
 
     def repeat_store(self) -> None:
-        """Publish a duplicate key, with which no rollup can store the join."""
+        """Publish a duplicate key, with which only a rollup of all matches can store the join."""
         self.lake.move_stores(duplicates=1)
         self._publish("stores")
 

@@ -559,25 +559,28 @@ def test_function_that_returns_a_boolean_has_two_values() -> None:
     assert sizes().fraction(dimensions) * ROWS == pytest.approx(8)
 
 
-CITY, NATION, SINCE = (f"customers[id = customer].{name}" for name in ("city", "nation", "since"))
+CUSTOMER = "customers[id = customer]"
+CITY, NATION, SINCE = (f"{CUSTOMER}.{name}" for name in ("city", "nation", "since"))
 
 
-def star_site(version: str = "a", keys: tuple[str, ...] = ("id",)) -> Site:
+def star_site(
+    version: str = "a", keys: tuple[str, ...] = ("id",), repeated: tuple[str, ...] = ()
+) -> Site:
     """Return a site whose `customer` and `product` refer to a table of cities in nations."""
     columns = tuple(Column(name=name, type="INTEGER") for name in ("id", "city", "nation", "age"))
     columns += (Column(name="since", type="DATE"),)
     table = DimensionTable(name="customers", columns=columns, shards=(ShardId(version),))
     distinct = {"city": 250, "nation": 25, "age": 80, "since": 3101}
     statistics = ShardProfile(500_000, distinct, {"since": 3100 * 86_400}, {"city": {"nation"}})
-    profile = TableProfile(table, statistics, keys)
+    profile = TableProfile(table, statistics, keys, repeated)
     site, tables = Site(), DimensionTables({"customers": profile}.get)
     joined = Sizes(COLUMNS, ROWS, 1, sizes().profiles, spans=sizes().spans, tables=tables)
     site.facts = replace(site.facts, sizes=joined)
     return site
 
 
-def star_requirement(dimensions: str) -> RollupRequirement:
-    found = star_site().facts.content(parse_rollup(f"n: {dimensions}; count(*)"))
+def star_requirement(dimensions: str, measures: str = "count(*)") -> RollupRequirement:
+    found = star_site().facts.content(parse_rollup(f"n: {dimensions}; {measures}"))
     assert found is not None
     return found
 
@@ -657,6 +660,53 @@ def test_rollup_stores_the_key_of_an_unsuitable_dimension_table(problem: str) ->
     site.run(tiles, steps=5)
     assert [one.dimensions for one in site.rollups] == [("product",)]
     assert site.serving(tiles[0])
+
+
+@pytest.mark.parametrize("is_known", [True, False], ids=["estimated", "found by a build"])
+def test_join_on_a_repeated_key_has_rollups_of_its_own(is_known: bool) -> None:
+    site, join = star_site(keys=() if is_known else ("id",), repeated=("id",)), CUSTOMER
+    tiles = [star_requirement(NATION), star_requirement("channel")]
+    site.run(tiles, steps=3)
+    site.facts = replace(site.facts, duplicates=frozenset([] if is_known else [join]))
+    site.run(tiles)
+    site.facts = replace(site.facts, duplicates=frozenset())
+    site.run(tiles, steps=5)
+    (repeating,) = (one for one in site.rollups if NATION in one.dimensions)
+    assert f"ALL {join}" in repeating.dimensions
+    assert all(map(site.serving, tiles))
+    assert not covers(star_requirement(f"ALL {join}, channel"), tiles[1])
+
+
+@pytest.mark.parametrize("problem", ["semi join", "too many matches", "changes"])
+def test_rollup_stores_a_repeated_key_if_it_cannot_store_all_matches(problem: str) -> None:
+    join, keys = "customers[id = product]", ("id",) if problem == "changes" else ()
+    site, tile = star_site(keys=keys, repeated=("id",)), star_requirement(f"{join}.nation")
+    tile = replace(tile, unique_joins=frozenset([join] if problem == "semi join" else []))
+    site.run([tile], steps=3)
+    if problem == "too many matches":
+        site.facts = replace(site.facts, duplicates=frozenset([f"ALL {join}"]))
+    for number in range(4 if problem == "changes" else 0):
+        site.facts = replace(site.facts, sizes=star_site(str(number), keys, keys).facts.sizes)
+        site.run([tile], seconds=10)
+    site.run([tile])
+    site.facts = replace(site.facts, duplicates=frozenset())
+    site.run([tile], steps=5)
+    assert [one.dimensions for one in site.rollups] == [("product",)]
+
+
+@pytest.mark.parametrize("problem", ["", "no key", "failure"])
+def test_measure_reads_an_attribute_unless_that_is_impossible(problem: str) -> None:
+    age = "customers[id = product].age"
+    site, measure = star_site(keys=() if problem == "no key" else ("id",)), f'sum(store * "{age}")'
+    tile = star_requirement("channel", f"{measure}, sum(store)")
+    site.cause = MissingCause.FAILED if problem == "failure" else None
+    site.run([tile], steps=2)
+    site.cause = None
+    site.run([tile], steps=3)
+    (rollup,) = site.rollups
+    needed = {"": "customers[id = product]", "no key": "product", "failure": age}[problem]
+    assert {*rollup.dimensions} == {"channel", needed}
+    assert {*rollup.measures} == {"count(*)", "sum(store)", *([] if problem else [measure])}
 
 
 def local_sizes(version: str = "a") -> Sizes:

@@ -235,6 +235,18 @@ KINDS: Final = {
         "FROM sales JOIN stores ON sales.store = stores.store "
         "WHERE {when} AND opened >= '2020-01-31' AND region <> 'r9' GROUP BY 1, 2 ORDER BY 1, 2"
     ),
+    "semi join": (
+        "SELECT sum(price) AS total FROM sales WHERE {when} "
+        "AND store IN (SELECT store FROM stores WHERE region = 'r1')"
+    ),
+    "conditional attribute": (
+        "SELECT region, sum(price) AS total FROM sales LEFT JOIN stores "
+        "ON sales.store = stores.store AND region <> 'r2' WHERE {when} GROUP BY 1 ORDER BY 1"
+    ),
+    "measure of attribute": (
+        "SELECT sum(price * area) AS weight, count(DISTINCT area) AS areas "
+        "FROM sales JOIN stores ON sales.store = stores.store WHERE {when}"
+    ),
     "duration": "SELECT avg(date_diff('minute', ts, shipped)) AS wait FROM sales WHERE {when}",
     "guarded filter": "SELECT count(*) AS n FROM sales WHERE {when} AND quantity % 2 = 1",
     "stored condition": "SELECT count(*) AS n FROM sales WHERE {when} AND price > 12.5",
@@ -265,9 +277,13 @@ PAGE_ROLLUPS: Final = tuple(
         "customers": "; bitstring_agg(customer, 0, 499), count(customer)",
         "logins": "; bitstring_agg(login)",
         "quantities": "quantity, price > 12.5; first(price ORDER BY ts DESC)",
-        "regions": "stores[store = store].region; sum(price)",
+        "regions": (
+            'stores[store = store].region; sum(price), sum(price * "stores[store = store].area"), '
+            'bitstring_agg("stores[store = store].area", 0, 99)'
+        ),
         "cohorts": (
-            "stores[store = store].region, date_trunc('day', stores[store = store].opened), "
+            "ALL stores[store = store], stores[store = store].region, "
+            "date_trunc('day', stores[store = store].opened), "
             '"stores[store = store].area" // 50; sum(price)'
         ),
     }.items()
@@ -284,9 +300,14 @@ ROLLUP_OF: Final = {
     "percentile": "quantities",
     "attribute": "regions",
     "outer attribute": "regions",
+    "semi join": "regions",
+    "conditional attribute": "regions",
+    "measure of attribute": "regions",
     "computed attribute": "cohorts",
 }
 """The rollup that each kind must read. The subquery can read any rollup of `sum(price)`."""
+LEFT_JOINS: Final = frozenset(["outer attribute", "conditional attribute"])
+"""The kinds that read no rollup for the restricted viewer, because they join a masked column."""
 BY_CALENDAR: Final = (
     "SELECT channel, sum(price) AS total FROM sales JOIN days ON CAST(ts AS DATE) = day "
     "WHERE {when} GROUP BY 1 ORDER BY 1"

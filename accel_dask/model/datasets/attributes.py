@@ -6,7 +6,8 @@ a column, `customer[c_custkey = lo_custkey]` is the *match flag*, which is true 
 The foreign key can itself be an attribute, as in a snowflake schema.
 
 This text is also the name of the attribute's column in the rollup. A rollup is built with left
-joins on unique keys, so it counts each row of the fact table exactly once.
+joins. Their keys must be unique, so that it counts each row of the fact table exactly once, unless
+a match flag is declared with ALL; see `Dimension.has_all_matches`.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ from accel_dask.sql.types import FLOATS, Type
 
 MAX_SHARDS: Final = 32
 """The maximum number of shards of a dimension table. Each rollup's record lists all of them."""
+MAX_MATCHES: Final = 16
+"""The most rows that joins on repeated keys can form from one row of a shard, on average."""
 MIN_KEY_SHARE: Final = 0.4
 """A column with fewer estimated values per row is not a key. The estimates are rough."""
 NAME: Final = rf'(?:(?!""(?!")){QUOTED_NAME}|[^\W\d]\w*)'
@@ -172,8 +175,3 @@ def with_attributes(names: Sequence[str], relations: Mapping[str, str]) -> Calla
 def not_unique(join: Attribute) -> str:
     """Return the beginning of the message for a dimension table that has duplicate keys."""
     return f"The key {join.key} of {join.table} is not unique"
-
-
-def duplicate_keys(names: Iterable[str], message: str) -> frozenset[str]:
-    """Return those joins of the attributes among `names` that `message` reports as `not_unique`."""
-    return frozenset(str(join) for join in joins_of(names) if not_unique(join) in message)

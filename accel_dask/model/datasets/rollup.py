@@ -2,7 +2,7 @@
 
 A dimension is a column, a truncated time such as `date_trunc('day', ts)`, or an expression such as
 `payload->>'kind'`. A measure is an aggregate of an expression. The package `measures` describes the
-expressions of both. A dimension can also be one of the `attributes` of a joined table.
+expressions of both. Both can also read the `attributes` of a joined table.
 
 In the rollup table, a column keeps its name and type. A truncated time is stored as the
 start of its interval. Queries can therefore apply a function to the stored time, if the function's
@@ -26,9 +26,11 @@ from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.attributes import (
     NAME,
+    Attribute,
     attribute_of,
     columns_through,
     joins_of,
+    not_unique,
     resolve_attribute,
     unquoted,
 )
@@ -70,6 +72,7 @@ _TRUNCATION: Final = re.compile(
     r"'\s*,(?P<over>.+)\)\s*",
     re.IGNORECASE | re.DOTALL,
 )
+_ALL: Final = re.compile(r"\s*all\s(.+)", re.IGNORECASE | re.DOTALL)
 _TABLE_PREFIX: Final = "rollup_"
 
 
@@ -86,13 +89,18 @@ class Dimension:
 
     In an automatic rollup, it can contain constants from a user's query.
     """
+    has_all_matches: bool = False
+    """For a match flag, whether the key can repeat, so that a row counts once for each match.
+
+    Only a query that has the same join can read such a rollup.
+    """
 
     @staticmethod
     def of(node: Expression) -> Dimension:
         """Return the dimension that stores the values of `node`."""
         if node.operator == "COLUMN" and not node.table:
             return Dimension(node.value)
-        text = sql_of(node, lambda one: f"{one.table}.{plain_or_quoted(one.value)}".lstrip("."))
+        text = sql_of(node, lambda one: ".".join(map(plain_or_quoted, _parts_of(one))))
         name = f"rollup:#{hashlib.sha256(text.encode()).hexdigest()[:16]}"
         return Dimension(name, expression=text)
 
@@ -103,12 +111,27 @@ class Dimension:
 
     def __str__(self) -> str:
         name = self.expression or str(attribute_of(self.column) or plain_or_quoted(self.column))
+        name = f"ALL {name}" if self.has_all_matches else name
         return truncation(self.grain, name) if self.grain else name
+
+
+def _parts_of(name: Expression) -> tuple[str, ...]:
+    """Return the name of a column, followed by those of the fields in it."""
+    return (*name.table.split("."), name.value) if name.table else (name.value,)
 
 
 @lru_cache(maxsize=4096)
 def _inputs_of(expression: str) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(column.value for column in parse_expression(expression).columns))
+    return tuple(dict.fromkeys(_parts_of(one)[0] for one in parse_expression(expression).columns))
+
+
+@lru_cache(maxsize=4096)
+def attributes_in(measure: str) -> tuple[str, ...]:
+    """Return the names of the attributes that `measure` reads, or nothing if it is invalid."""
+    with suppress(ConfigError):
+        names = (one.value for node in _measure("", measure).expressions for one in node.columns)
+        return tuple(filter(attribute_of, dict.fromkeys(names)))
+    return ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,11 +148,18 @@ class RollupTable:
     """See `Rollup.tables`."""
     own: DimensionTable | None = None
     """The dataset itself, if the rollup has dictionaries of its values."""
+    repeating: frozenset[str] = frozenset()
+    """The match flags that are `Dimension.has_all_matches`."""
 
     @property
     def inputs(self) -> list[str]:
-        """The names of the columns and attributes that the dimensions read."""
-        return [*dict.fromkeys(name for one, _ in self.dimensions for name in one.inputs)]
+        """The columns and attributes that the dimensions read, and the attributes in measures."""
+        names = (name for one, _ in self.dimensions for name in one.inputs)
+        return [*dict.fromkeys([*names, *self.measured_attributes])]
+
+    @property
+    def measured_attributes(self) -> list[str]:
+        return [name for one, _ in self.measures for name in attributes_in(str(one))]
 
     @property
     def computed_sql(self) -> dict[str, str]:
@@ -188,13 +218,14 @@ def without_implied(dimensions: Collection[Dimension]) -> list[Dimension]:
         one.column for one in dimensions if (found := attribute_of(one.column)) and found.column
     )
     implied = set(map(str, joins_of(names)))
-    return [one for one in dimensions if one.column not in implied]
+    return [one for one in dimensions if one.column not in implied or one.has_all_matches]
 
 
 def rollup_key(table: RollupTable) -> str:
     """Return a hash of a rollup's contents. This hash and a shard ID identify a rollup file."""
     tables = [(one.name, one.columns, one.version, one == table.own) for one in table.tables]
-    return digest((table.table, table.select("data"), table.columns, *tables))[:32]
+    repeating = sorted(table.repeating)
+    return digest((table.table, table.select("data"), table.columns, *tables, *repeating))[:32]
 
 
 def rollup_name(table: str) -> str:
@@ -298,16 +329,24 @@ def check_rollup(dataset: DatasetId, rollup: Rollup) -> None:
         raise ConfigError(
             f"{where}: A rollup can have at most {MAX_PARTS} dimensions and measures in total."
         )
-    columns = Counter(folded(_dimension(where, text).column) for text in rollup.dimensions)
-    duplicate = next((name for name, count in columns.items() if count > 1), None)
-    if duplicate is not None:
-        raise ConfigError(
-            f"{where}: Column {duplicate!r} is used in two dimensions, for example by day and by "
-            "month. Keep only the dimension with the smaller time unit. The rollup will still "
-            "work for queries that group by larger units."
-        )
+    _check_distinct(where, [_dimension(where, text) for text in rollup.dimensions])
     for text in rollup.measures:
         _measure(where, text)
+
+
+def _check_distinct(where: str, dimensions: Sequence[Dimension]) -> None:
+    counts = Counter(folded(one.column) for one in dimensions)
+    if twice := next((one for one in dimensions if counts[folded(one.column)] > 1), None):
+        raise ConfigError(
+            f"{where}: {twice.expression or twice.column!r} is used in two dimensions, for example "
+            "by day and by month. Keep only one, with the smaller time unit. The rollup will still "
+            "work for queries that group by larger units."
+        )
+
+
+def repeating_joins(dimensions: Iterable[Dimension]) -> frozenset[str]:
+    """Return the match flags among `dimensions` that are `Dimension.has_all_matches`."""
+    return frozenset(one.column for one in dimensions if one.has_all_matches)
 
 
 def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) -> RollupTable:
@@ -319,24 +358,28 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
     """
     by_name = {folded(column.name): column for column in columns}
     where = f"Dataset {dataset}, rollup {rollup.name!r}"
+    inputs = [name for text in rollup.dimensions for name in _dimension(where, text).inputs]
+    inputs += [name for text in rollup.measures for name in attributes_in(text)]
+    by_name |= {
+        folded(name): resolve_attribute(where, attribute, [*by_name.values()], rollup.tables)
+        for name in inputs
+        if folded(name) not in by_name and (attribute := attribute_of(name))
+    }
     dimensions, computed = [], []
     for text in rollup.dimensions:
         dimension = _dimension(where, text)
-        joined = {
-            folded(name): resolve_attribute(where, attribute, [*by_name.values()], rollup.tables)
-            for name in dimension.inputs
-            if folded(name) not in by_name and (attribute := attribute_of(name))
-        }
         if dimension.expression:
-            dimension, column, node = _computed(where, text, by_name | joined)
+            dimension, column, node = _computed(where, text, by_name)
             computed.append((column, node))
         else:
-            column = _find_column(where, dimension.column, by_name | joined)
+            column = _find_column(where, dimension.column, by_name)
             _check_dimension(where, dimension, column)
         dimensions.append((replace(dimension, column=column.name), column))
-    declared = [name for one, _ in dimensions for name in one.inputs]
-    flags = (flag for join in joins_of(declared) for flag in columns_through(join, ()))
-    dimensions += [one for flag in flags if (one := (Dimension(flag.name), flag)) not in dimensions]
+    _check_distinct(where, [one for one, _ in dimensions])
+    joins = joins_of(by_name[name].name for name in map(folded, inputs) if name in by_name)
+    flags = [flag for join in joins for flag in columns_through(join, ())]
+    declared = {column.name for _, column in dimensions}
+    dimensions += [(Dimension(flag.name), flag) for flag in flags if flag.name not in declared]
     stored = [_stored_measures(where, text, by_name) for text in rollup.measures]
     measures = {measure.column: measure for found in [(COUNT,), *stored] for measure in found}
     if sum(measure.function == SKETCH for measure in measures.values()) > 1:
@@ -360,6 +403,7 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
         computed=tuple(computed),
         tables=rollup.tables,
         own=own if any(measure.dictionary for measure in measures.values()) else None,
+        repeating=repeating_joins(one for one, _ in dimensions),
     )
 
 
@@ -416,7 +460,11 @@ def check_rollup_columns(
         ConfigError, SchemaUnsupported: See `rollup_table`.
     """
     own = [
-        replace(one, dimensions=tuple(x for x in one.dimensions if not joins_of(columns_in([x]))))
+        replace(
+            one,
+            dimensions=tuple(x for x in one.dimensions if not joins_of(_columns_in([x]))),
+            measures=tuple(x for x in one.measures if not attributes_in(x)) or (str(COUNT),),
+        )
         for one in rollups
     ]
     resolve_rollups(dataset, own, columns)
@@ -447,12 +495,14 @@ def _dimension(where: str, text: str) -> Dimension:
         try:
             node = parse_expression(text)
             expressions.check_operators(node)
+            found = Dimension.of(node)
+            _ = found.inputs  # The canonical spelling can be longer.
         except UnsupportedExpression as why:
             raise ConfigError(
                 f"{where}: {text!r} is not a dimension: {why}. Use a column name, "
-                "date_trunc('day', column), or an expression over the dataset's columns."
+                "date_trunc('day', column), or an expression over the dataset's columns. In an "
+                "expression, put the name of an attribute in double quotes."
             ) from why
-        return Dimension.of(node)
     if found.grain and found.grain not in GRAINS:
         raise ConfigError(
             f"{where}: {found.grain!r} in {text!r} is not a grain (a time unit). Use one of "
@@ -463,7 +513,9 @@ def _dimension(where: str, text: str) -> Dimension:
 
 def _column_dimension(text: str) -> Dimension | None:
     """Parse a column or an attribute, which can be truncated. Return None for anything else."""
-    grain = ""
+    grain, flag = "", (match := _ALL.fullmatch(text)) and attribute_of(match[1])
+    if flag and not flag.column:
+        return Dimension(str(flag), has_all_matches=True)
     if match := _TRUNCATION.fullmatch(text):
         text, grain = match["over"], (match["grain"] or match["width"]).lower()
     if attribute := attribute_of(text):
@@ -471,13 +523,28 @@ def _column_dimension(text: str) -> Dimension | None:
     return Dimension(unquoted(text.strip()), grain) if re.fullmatch(NAME, text.strip()) else None
 
 
-def columns_in(dimensions: Iterable[str]) -> list[str]:
+def _columns_in(dimensions: Iterable[str]) -> list[str]:
     """Return the columns and attributes that `dimensions` read, ignoring invalid dimensions."""
     names = list[str]()
     for text in dimensions:
-        with suppress(ConfigError, UnsupportedExpression):
+        with suppress(ConfigError):
             names += _dimension("", text).inputs
     return names
+
+
+def joins_in(rollup: Rollup) -> dict[str, Attribute]:
+    """Return the joins of `rollup` by the text of their match flags, which can begin with ALL."""
+    repeating = repeating_joins(filter(None, map(_column_dimension, rollup.dimensions)))
+    measured = (name for text in rollup.measures for name in attributes_in(text))
+    return {
+        str(Dimension(str(join), has_all_matches=str(join) in repeating)): join
+        for join in joins_of([*_columns_in(rollup.dimensions), *measured])
+    }
+
+
+def duplicate_keys(rollup: Rollup, message: str) -> frozenset[str]:
+    """Return those `joins_in` the rollup that `message` reports as `not_unique`."""
+    return frozenset(text for text, join in joins_in(rollup).items() if not_unique(join) in message)
 
 
 def _computed(
@@ -509,7 +576,7 @@ def is_expression(dimension: str) -> bool:
 
 def _reference(where: str, by_name: dict[str, Column], node: Expression) -> Expression:
     """Return the typed expression for a name, which can be a path to a field of a struct."""
-    name, *path = (*node.table.split("."), node.value) if node.table else (node.value,)
+    name, *path = _parts_of(node)
     column = _find_column(where, name, by_name)
     struct = expressions.column(column.name, column.type)
     return expressions.typed(field_of(struct, [*map(folded, path)]), lambda _: struct)

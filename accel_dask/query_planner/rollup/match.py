@@ -124,6 +124,12 @@ class NoMatch(Exception):
         self.remedy = remedy
 
 
+class RepeatedRows(NoMatch):
+    """Raised if a rollup has all matches of a join that a SELECT lacks."""
+
+    closeness = -1
+
+
 class MissingDimension(NoMatch):
     """Raised if a rollup lacks a column that a SELECT uses outside the rollup's measures."""
 
@@ -262,6 +268,8 @@ class RollupMatch:
         Raises:
             NoMatch: If the result could differ.
         """
+        if not self._whole_fact.columns.keys() >= {*map(folded, rollup.repeating)}:
+            raise RepeatedRows("it repeats rows for a join that it cannot replace in the query")
         dimensions = {folded(column.name): found for found, column in rollup.dimensions}
         outer = (folded(column.parts[0].name) for column in self._outer_columns.values())
         for alias in self._scope.aliases.union(outer).difference(self._whole_fact.columns):

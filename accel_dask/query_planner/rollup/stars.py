@@ -107,6 +107,8 @@ class Denormalized(NamedTuple):
     """The columns that have been added to the fact table."""
     columns: Mapping[TableColumn, TableColumn]
     """The new place of each column of the original statement's tables."""
+    unique_joins: frozenset[str]
+    """The match flags of the removed joins whose keys must be unique."""
 
 
 class Star:
@@ -240,7 +242,13 @@ class Star:
             else (tables.index(one[0]), one[1])
             for one in self._types
         }
-        return Denormalized(names, tables, fact, attributes, columns)
+        flags = [str(self.joins[table].flag) for table in removed]
+        unique = frozenset(
+            flag
+            for table, flag in zip(removed, flags, strict=True)
+            if table in self._semi_joins or self._restricted(table) or flags.count(flag) > 1
+        )
+        return Denormalized(names, tables, fact, attributes, columns, unique)
 
     # Analysis
 
@@ -496,7 +504,7 @@ def with_attributes_of(
     route: DatasetRoute, attributes: Sequence[Column], others: Sequence[DatasetRoute]
 ) -> DatasetRoute:
     """Return `route` with `attributes` as further columns, and their statistics from `others`."""
-    tables, counts, times = {one.dataset_id.name: one for one in others}, [], {}
+    tables, counts, ranges = {one.dataset_id.name: one for one in others}, [], {}
     for number, column in enumerate(attributes, len(route.columns)):
         attribute = attribute_of(column.name)
         if attribute is None or not attribute.column:
@@ -505,11 +513,11 @@ def with_attributes_of(
         table = tables[attribute.table]
         index = [one.name for one in table.columns].index(attribute.column)
         counts.append(table.distinct_values[index] if table.distinct_values else 0)
-        if Type.of(column.type).is_time:
-            times[number] = bounds_of(table, index)
+        if Type.of(column.type).is_time or Type.of(column.type).is_whole:
+            ranges[number] = bounds_of(table, index)
     distinct = route.distinct_values and (*route.distinct_values, *counts)
     wide = replace(route, columns=(*route.columns, *attributes), distinct_values=distinct)
-    for number, bounds in times.items():
+    for number, bounds in ranges.items():
         set_joined_bounds(wide, number, bounds)
     return wide
 

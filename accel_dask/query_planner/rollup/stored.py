@@ -12,7 +12,7 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.measures.bitmaps import dictionary_size
 from accel_dask.model.datasets.measures.measure import Measure
 from accel_dask.model.datasets.measures.syntax import Expression
-from accel_dask.model.datasets.rollup import RollupTable, rollup_key, rollup_table
+from accel_dask.model.datasets.rollup import RollupTable, attributes_in, rollup_key, rollup_table
 from accel_dask.model.rollup_workload import AUTOMATIC_PREFIX
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
@@ -175,7 +175,8 @@ def _files(base: DatasetRoute, number: int) -> RollupFiles:
     row_sql |= table.computed_sql
     # Only a statement that `base` has denormalized reads an attribute; see `variants`.
     absent = {*filter(attribute_of, table.inputs)}.difference(one.name for one in base.columns)
-    unread = (column for one, column in table.dimensions if not absent.isdisjoint(one.inputs))
+    unread = [column for one, column in table.dimensions if not absent.isdisjoint(one.inputs)]
+    unread += [c for one, c in table.measures if not absent.isdisjoint(attributes_in(str(one)))]
     row_sql |= {column.name: f"CAST(NULL AS {column.type})" for column in unread}
     inputs = [name for name in table.inputs if name not in absent]
     loaded = _loaded(route, frozenset())

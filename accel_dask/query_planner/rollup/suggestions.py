@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence, Set
 from dataclasses import dataclass, field, replace
+from functools import partial
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -47,7 +48,7 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.nodes import bare, clauses_of, own_select
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
+from accel_dask.sql.printers.duckdb import numbered_text
 from accel_dask.sql.types import Kind, Type
 
 _FEW_INTEGERS: Final = 20_000
@@ -146,21 +147,38 @@ def _with_attributes(
     reducible.update(column.name for column, count in counts if count > _FEW_ATTRIBUTE_VALUES)
     columns |= used - reducible
     columns.update(str(star.joins[table].flag) for table in removed)
-    found = _requirement(statement.names, scan, columns, constants)
-    if used & reducible and isinstance(found, NoMatch):  # An aggregate can need the exact values.
-        return _requirement(statement.names, scan, columns | used, constants)
-    return found
+    required = partial(_requirement, statement.names, scan, constants=constants)
+    found, varied = required(columns), used & reducible - columns
+    if varied and isinstance(found, NoMatch):  # An aggregate can need the exact values.
+        found = required(columns | used)
+    if isinstance(found, RollupRequirement):
+        varied &= {one.column for one in found.dimensions}
+    if varied and isinstance(other := required(columns, measured=varied), RollupRequirement):
+        if isinstance(found, NoMatch):
+            found = other
+        elif other.dimensions < found.dimensions:  # The master might need `without_measures`.
+            found = replace(other, measures=other.measures | found.measures)
+    if isinstance(found, NoMatch):
+        return found
+    return replace(found, unique_joins=statement.unique_joins)
 
 
 def _requirement(
-    names: Names, scan: Scan, plain: Set[str], constants: Constants
+    names: Names,
+    scan: Scan,
+    plain: Set[str],
+    constants: Constants,
+    measured: Set[str] = frozenset(),
 ) -> RollupRequirement | NoMatch:
-    """Return what a rollup needs to replace `scan`. The columns `plain` must be dimensions."""
+    """Return what a rollup needs to replace `scan`.
+
+    The columns `plain` must be dimensions. Of the attributes, measures can read only `measured`.
+    """
     select, dataset = own_select(scan.reference.node), scan.route.dataset_id
     assert select is not None
     text = numbered_text(names.parsed)
     try:
-        match = _Requirements(select, scan, text, names, constants)
+        match = _Requirements(select, scan, names, constants, measured)
         dimensions, measures = match.required(plain)
         rollup = Rollup(
             name="needed",
@@ -250,13 +268,14 @@ class _Requirements(RollupMatch):
     """Collects the dimensions and measures that a rollup must have for a SELECT to use it."""
 
     def __init__(
-        self, select: exp.Select, scan: Scan, text: SplicedText, names: Names, constants: Constants
+        self, select: exp.Select, scan: Scan, names: Names, constants: Constants, measured: Set[str]
     ) -> None:
-        super().__init__(select, scan, text, names, constants)
+        self._measured = {*map(folded, measured)}
+        super().__init__(select, scan, numbered_text(names.parsed), names, constants)
         self._uses: dict[str, _Uses] = {}
         self._expressions: dict[str, Expression] = {}
         self._tests: list[tuple[exp.Column, Expression]] = []
-        """Tests of a Unix time, such as IS NULL. They use its buckets only if other uses do."""
+        """Tests of a time, such as IS NULL. They use its buckets only if other uses do."""
         self.periods: set[str] = set()
         """The time columns that the query compares with the start or the end of a period.
 
@@ -282,7 +301,7 @@ class _Requirements(RollupMatch):
         for call in self._calls:
             self._rewritten(call, fact)
             for inner in call.find_all(exp.Column):  # The rewrite does not record attributes.
-                if attribute_of(self._own_column(inner, fact) or ""):
+                if self._is_joined(self._own_column(inner, fact) or ""):
                     self._check_use(inner, fact)
         self._first_value_edits(fact)
         for use, test in self._tests:
@@ -324,7 +343,7 @@ class _Requirements(RollupMatch):
             super()._check_use(column, fact)
         elif not self._is_cheap(node, column):
             self._expressions[node.key] = node
-        elif _tests_integer(node):
+        elif _is_test(node):
             self._tests.append((column, node))
         else:
             super()._check_use(column, fact)
@@ -353,10 +372,13 @@ class _Requirements(RollupMatch):
         self._record_use(own, {"", *grains})
 
     def _measure_column(self, column: exp.Expr) -> Expression:
-        # No measure reads an attribute, just as none reads the column of a joined table.
         found = super()._measure_column(column)
-        is_attribute = found.operator == "COLUMN" and attribute_of(found.value)
-        return replace(found, table=self._whole_fact.name) if is_attribute else found
+        is_joined = found.operator == "COLUMN" and self._is_joined(found.value)
+        return replace(found, table=self._whole_fact.name) if is_joined else found
+
+    def _is_joined(self, name: str) -> bool:
+        """Return whether `name` is an attribute that counts as a column of a joined table."""
+        return bool(attribute_of(name)) and folded(name) not in self._measured
 
     def _record_use(self, name: str, grains: set[str]) -> None:
         self._uses.setdefault(name, _Uses()).grains &= grains
@@ -367,9 +389,12 @@ class _Requirements(RollupMatch):
             self._record_use(folded(name), {""})
 
 
-def _tests_integer(node: Expression) -> bool:
-    kinds = {part.type.kind for part in node.walk()}
-    return Kind.BOOLEAN in kinds and all(one.type.name in UNIX_TYPES for one in node.columns)
+def _is_test(node: Expression) -> bool:
+    """Return whether `node` is a condition on a Unix time or on the time of a joined table."""
+    return any(part.type.kind is Kind.BOOLEAN for part in node.walk()) and all(
+        one.type.name in UNIX_TYPES or (one.type.is_time and attribute_of(one.value))
+        for one in node.columns
+    )
 
 
 def _useful_grains(route: DatasetRoute, name: str, kind: str) -> tuple[str, ...]:

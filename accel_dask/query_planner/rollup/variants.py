@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from operator import and_
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec import structs
@@ -101,6 +102,11 @@ class Variants(Generic[_Compiled]):
             if known is None:
                 continue
             statement, query = known
+            if statement.unique_joins:
+                tables = (files.table for files in own.route.derive(rollups_of).files)
+                are_unique = (statement.unique_joins.isdisjoint(one.repeating) for one in tables)
+                if not any(usable := [*map(and_, usable, are_unique)]):
+                    continue
             route = _denormalized(own.route, statement.attributes, tuple(usable), routes)
             original = map(scans.__getitem__, statement.tables)
             kept = [

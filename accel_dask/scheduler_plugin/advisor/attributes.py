@@ -13,14 +13,27 @@ from functools import cache, lru_cache, partial
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.attributes import MIN_KEY_SHARE, Attribute, attribute_of, joins_of
+from accel_dask.model.datasets.attributes import (
+    MAX_MATCHES,
+    MIN_KEY_SHARE,
+    Attribute,
+    attribute_of,
+    joins_of,
+)
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.epoch import Epoch
-from accel_dask.model.datasets.rollup import Dimension
+from accel_dask.model.datasets.rollup import Dimension, attributes_in
 from accel_dask.model.dimension_tables import dimension_table, hosts_with, with_found_tables
-from accel_dask.model.rollup_workload import Demand, with_inputs
+from accel_dask.model.rollup_workload import (
+    Demand,
+    RollupRequirement,
+    with_inputs,
+    without_measures,
+)
 from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of
 
+_MIN_REPEATED_KEYS: Final = 200
+"""With fewer values, the foreign key is the better dimension, because it serves every query."""
 _MAX_CALENDAR_ROWS: Final = 50_000
 _MAX_CLUSTERED_SHARE: Final = 0.6
 
@@ -33,6 +46,8 @@ class TableProfile:
     statistics: ShardProfile
     keys: Container[str]
     """The columns that might be unique."""
+    repeated_keys: Container[str] = ()
+    """The columns with few rows for each value, and with too many values for a dimension."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,20 +91,42 @@ class DimensionTables:
     def feasible(self, demand: Demand, barred: Container[str] = ()) -> Demand:
         """Return `demand` without the joins and expressions that are impossible or `barred`.
 
-        A join is replaced with its foreign key, and an expression with its inputs.
+        A join gets all matches or is replaced with its foreign key. An expression is replaced with
+        its inputs, and so is a measure that reads attributes.
         """
-        dimensions = demand.requirement.dimensions
+        wanted = demand.requirement
+        flags = {one: self._flag(one, wanted, barred) for one in _joins_in(wanted.dimensions)}
+        if old := {
+            text
+            for text in filter(attributes_in, wanted.measures)
+            if text in barred or not all(map(flags.get, joins_of(attributes_in(text))))
+        }:
+            wanted = without_measures(wanted, old)
+        dimensions = wanted.dimensions
         if failing := {one for one in dimensions if one.expression and one.expression in barred}:
             dimensions = with_inputs(dimensions, failing)
-        for join in reversed(_joins_in(dimensions)):
-            profile = self.profile(join.table)
-            if profile is None or join.key not in profile.keys or str(join) in barred:
+        for join, flag in reversed(flags.items()):
+            if flag is None:
                 reading = {one for one in dimensions if join in joins_of(one.inputs)}
                 inputs = with_inputs(dimensions, reading | {Dimension(join.foreign_key)})
                 dimensions = frozenset(one for one in inputs if join not in joins_of(one.inputs))
+            elif flag.has_all_matches:
+                dimensions = dimensions - {Dimension(flag.column)} | {flag}
         if dimensions is demand.requirement.dimensions:
             return demand
-        return replace(demand, requirement=replace(demand.requirement, dimensions=dimensions))
+        return replace(demand, requirement=replace(wanted, dimensions=dimensions))
+
+    def _flag(
+        self, join: Attribute, wanted: RollupRequirement, barred: Container[str]
+    ) -> Dimension | None:
+        """Return the match flag with which a rollup can replace `join`, if any."""
+        profile, flag = self.profile(join.table), Dimension(str(join), has_all_matches=True)
+        if profile is None or str(flag) in barred:
+            return None
+        if join.key in profile.keys and flag.column not in barred:
+            return Dimension(flag.column)
+        can_repeat = join.key in profile.repeated_keys and flag.column not in wanted.unique_joins
+        return flag if can_repeat else None
 
     def values(self, dimension: Dimension) -> float:
         """Return the number of distinct values of an attribute, or 0 for any other column."""
@@ -174,5 +211,8 @@ def _profile(view: ClusterView, fact: Epoch, name: str) -> TableProfile | None:
     counts = dict(
         zip(names, zip(*(r.distinct_values for r in replicas), strict=False), strict=False)
     )
-    keys = {name for name in names if not 0 < sum(counts.get(name, ())) < MIN_KEY_SHARE * rows}
-    return TableProfile(table, profile_of(replicas, table.columns), keys)
+    values = {name: sum(counts.get(name, ())) for name in names}
+    keys = {name for name, count in values.items() if not 0 < count < MIN_KEY_SHARE * rows}
+    fewest = max(_MIN_REPEATED_KEYS, 2 * rows / MAX_MATCHES)
+    repeated = {name for name, count in values.items() if count >= fewest}
+    return TableProfile(table, profile_of(replicas, table.columns), keys, repeated)

@@ -13,13 +13,19 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial, reduce
-from itertools import pairwise, repeat
+from itertools import chain, pairwise, repeat
 from operator import or_
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.attributes import attribute_of, joins_of
 from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, with_dictionary
-from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension, without_implied
+from accel_dask.model.datasets.rollup import (
+    MAX_PARTS,
+    Dimension,
+    attributes_in,
+    repeating_joins,
+    without_implied,
+)
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.rollup_workload import Demand, RollupRequirement, merged, serves, serves_all
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes
@@ -198,14 +204,14 @@ def propose(
     return max(best, key=value, default=None)
 
 
-def _kind(demand: Demand) -> tuple[bool, bool]:
-    """Return whether `demand` has a bitmap and a dictionary. Different kinds are kept apart.
+def _kind(demand: Demand) -> tuple[bool, bool, tuple[str, ...]]:
+    """Return whether `demand` has a bitmap and a dictionary, and its joins that repeat rows.
 
-    A bitmap is large, and its build fails once a key outgrows it. A dictionary is missing for a
-    while after each publish.
+    Different kinds are kept apart. A bitmap is large, and its build fails once a key outgrows it. A
+    dictionary is missing for a while after each publish.
     """
-    measures = demand.requirement.measures
-    return bool(bitmaps_in(measures)), bool(with_dictionary(measures))
+    measures, joins = demand.requirement.measures, repeating_joins(demand.requirement.dimensions)
+    return bool(bitmaps_in(measures)), bool(with_dictionary(measures)), tuple(sorted(joins))
 
 
 def _likely_filters(
@@ -388,6 +394,7 @@ def _filled(
     # requirement's measures. The existing rollup then becomes redundant and is dropped. While there
     # is memory to spare, also include the measures of requirements with fewer dimensions, because
     # users add filters to existing queries.
+    joins = {*joins_of(one.column for one in dimensions)}
     for demand in demands:
         requirement, wider = demand.requirement, measures | demand.requirement.measures
         if (
@@ -395,6 +402,7 @@ def _filled(
             and not bitmaps_in(wider)
             and len(wider) <= room
             and serves_all(dimensions, requirement.dimensions)
+            and joins.issuperset(joins_of(chain(*map(attributes_in, wider - measures))))
         ):
             size = sizes.bytes(fraction, len(dimensions), wider)
             is_similar = sizes.fraction(requirement.dimensions) * _MIN_SPEEDUP >= fraction

@@ -28,7 +28,7 @@ from accel_dask.model.datasets.measures.bitmaps import (
     with_any_bounds,
     with_dictionary,
 )
-from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, is_expression
+from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, is_expression, joins_in
 from accel_dask.model.dimension_tables import dependencies
 from accel_dask.model.rollup_workload import (
     AUTOMATIC_PREFIX,
@@ -252,6 +252,10 @@ class _Choice:
                     because = f"the table of the join {min(duplicates)} has duplicate keys"
                 elif first in one.rollup.measures:
                     because = "the dataset changes too often to rebuild its dictionary each time"
+                # A table that changes too often cannot be joined with ALL either.
+                joins = joins_in(one.rollup)
+                changing = (str(joins[text]) for text in joins.keys() & parts - duplicates)
+                parts |= {str(Dimension(join, has_all_matches=True)) for join in changing}
                 rejection = Rejection(rollup=one.rollup, until_ns=until_ns, suspects=parts)
                 self._drop(one, because, rejection)
 

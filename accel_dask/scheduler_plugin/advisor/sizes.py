@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.attributes import attribute_of
+from accel_dask.model.datasets.attributes import attribute_of, unquoted
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, dictionary_size, with_dictionary
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
@@ -155,7 +155,7 @@ class Sizes:
             plain, counted = without_bitmap(requirement, measure), dimensions_for(bitmap.argument)
             if bitmap.values:
                 few = max(_FEW_VALUES, len(bitmap.values) / _SPARSE_BITS)
-                is_better = any(math.prod(map(one.values, counted)) > few for one in self.profiles)
+                is_better = any(self._values(one, counted) > few for one in self.profiles)
             else:  # A dictionary is the last resort, because each publish invalidates it.
                 is_needed = self.fraction(plain.dimensions) > MAX_ESTIMATED_FRACTION
                 is_better = is_needed and self.tables.own is not None
@@ -171,9 +171,14 @@ class Sizes:
         shard = max(self.profiles, key=lambda one: one.rows, default=None)
         if shard is None:
             return self.rows
+        if values := self.tables.values(Dimension(unquoted(argument))):
+            return math.ceil(values)
         return dictionary_size(
             shard.values(Dimension("", expression=argument)), shard.rows, self.rows
         )
+
+    def _values(self, shard: ShardProfile, dimensions: Iterable[Dimension]) -> float:
+        return math.prod(self.tables.values(one) or shard.values(one) for one in dimensions)
 
     def fraction(self, dimensions: frozenset[Dimension]) -> float:
         """Estimate the row count of a rollup with `dimensions`, as a fraction of the dataset's."""

@@ -8,10 +8,9 @@ from __future__ import annotations
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.attributes import duplicate_keys
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch
-from accel_dask.model.datasets.rollup import columns_in, is_expression
+from accel_dask.model.datasets.rollup import duplicate_keys, is_expression
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.rollups import MissingCause, StoredRollup
 from accel_dask.scheduler_plugin.advisor.policy import Facts
@@ -54,7 +53,7 @@ def facts_of(round_: Round, dataset: Dataset, other_bytes: int) -> Facts | None:
     for stored in record.rollups if record else ():
         counts = zip(stored.rollup.dimensions, stored.distinct_values, strict=False)
         distinct |= {text: count for text, count in counts if is_expression(text)}
-        duplicates |= duplicate_keys(columns_in(stored.rollup.dimensions), stored.missing_because)
+        duplicates |= duplicate_keys(stored.rollup, stored.missing_because)
         if size := _measured(stored, epoch, placement):
             built[stored.rollup.name] = size
         elif stored.cause is not None and stored.failure is not None:

@@ -3,16 +3,16 @@
 # ruff: noqa: S608 - SQL is built from quoted names
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 import duckdb
 
 from accel_dask.errors import ValidationFailed
-from accel_dask.model.datasets.attributes import joins_of, not_unique, with_attributes
+from accel_dask.model.datasets.attributes import MAX_MATCHES, joins_of, not_unique, with_attributes
 from accel_dask.model.datasets.measures.bitmaps import BITMAP
 from accel_dask.model.datasets.measures.measure import SKETCH, Measure
-from accel_dask.model.datasets.rollup import RollupTable, rollup_key
+from accel_dask.model.datasets.rollup import RollupTable, attributes_in, rollup_key
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted
@@ -30,22 +30,17 @@ def build_joined_rollup(
     """Create the rollup's table from the shard `base` and from `table.tables`.
 
     `base` and the `inputs_of` the rollup must be attached. `stored` is its `dictionary_file`, if
-    that is attached too. Afterward, `main.data` is a view of the rows of `base`.
+    that is attached too. Afterward, `main.data` is a view of the rows that the rollup aggregates.
 
     Raises:
-        ValidationFailed: If a key of a dimension table is not unique, or `build_rollup` fails.
+        ValidationFailed: If a dimension table has too many rows for a key, or `build_rollup` fails.
     """
     names, rows = table.inputs, shard_relation(base)
     relations = {one.name: _union(one.shards) for one in table.tables}
-    for join in joins_of(names):
-        key = quoted(join.key)
-        surplus = f"SELECT count({key}) - count(DISTINCT {key}) FROM {relations[join.table]}"
-        if connection.execute(surplus).fetchall() != [(0,)]:
-            raise ValidationFailed(
-                f"{not_unique(join)}, so rollup {table.name} cannot store its attributes. Remove "
-                "the duplicates, or use the foreign key as a dimension instead."
-            )
     source = with_attributes(names, relations)(rows) if relations else rows
+    _check_keys(connection, table, relations, rows, source)
+    if table.repeating or table.measured_attributes:
+        rows = source
     for measure in (measure for measure, _ in table.measures if measure.dictionary):
         assert table.own is not None
         name = quoted(measure.dictionary)
@@ -54,11 +49,42 @@ def build_joined_rollup(
         else:
             name = f"{'main' if base == table.own.shards[-1] else 'temp'}.{name}"
             with _evaluating(table):
-                _create_dictionary(connection, name, measure, relations[table.own.name])
+                whole = with_attributes(attributes_in(str(measure)), relations)
+                _create_dictionary(connection, name, measure, whole(relations[table.own.name]))
         source = _with_positions(connection, source, measure, name)
     connection.execute(f"CREATE VIEW main.data AS FROM {source}")
     build_rollup(connection, table)
     connection.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {rows}")
+
+
+def _check_keys(
+    connection: duckdb.DuckDBPyConnection,
+    table: RollupTable,
+    relations: Mapping[str, str],
+    rows: str,
+    joined: str,
+) -> None:
+    """Verify that the joins do not multiply the `rows`, or only within the limit if they may."""
+    repeating = []
+    for join in joins_of(table.inputs):
+        key = quoted(join.key)
+        surplus = f"SELECT count({key}) - count(DISTINCT {key}) FROM {relations[join.table]}"
+        if connection.execute(surplus).fetchall() == [(0,)]:
+            continue
+        if str(join) not in table.repeating:
+            raise ValidationFailed(
+                f"{not_unique(join)}, so rollup {table.name} cannot store its attributes. Remove "
+                f"the duplicates, or add the dimension ALL {join}."
+            )
+        repeating.append(not_unique(join))
+    if repeating:
+        ((limit,),) = connection.execute(f"SELECT {MAX_MATCHES} * count(*) FROM {rows}").fetchall()
+        if connection.execute(f"SELECT 1 FROM {joined} LIMIT 1 OFFSET {limit}").fetchall():
+            raise ValidationFailed(
+                f"{'. '.join(repeating)}. Rollup {table.name} cannot be built, because a row of "
+                f"the dataset has more than {MAX_MATCHES} matches on average. Use the foreign key "
+                "as a dimension instead."
+            )
 
 
 def _union(shards: Sequence[ShardId]) -> str:

@@ -12,7 +12,6 @@ from typing import Final
 import duckdb
 
 from accel_dask.errors import AccelError, NotAcceleratable, QuotaExceeded, ShardDamaged
-from accel_dask.model.datasets.attributes import duplicate_keys
 from accel_dask.model.datasets.load_plan import (
     SHARD_FORMAT,
     LoadOrder,
@@ -20,7 +19,7 @@ from accel_dask.model.datasets.load_plan import (
     ShardManifest,
     no_room_for_rollup,
 )
-from accel_dask.model.datasets.rollup import RollupTable, columns_in, rollup_table
+from accel_dask.model.datasets.rollup import RollupTable, duplicate_keys, rollup_table
 from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.names import quoted, quoted_text
 from accel_dask.model.serving.ticket import shard_database
@@ -106,11 +105,11 @@ def _outcome(order: LoadOrder, wanted: RollupOrder, base: Path, spill: Path) -> 
     except duckdb.OutOfMemoryException:
         return RollupOutcome(error=LoaderError(code=NotAcceleratable.code, message=_NO_MEMORY))
     except AccelError as error:
-        message, names = str(error), columns_in(wanted.rollup.dimensions)
+        message = str(error)
         if isinstance(error, QuotaExceeded):
             message = no_room_for_rollup(order)
         # Other messages may contain constants from users' queries.
-        elif wanted.is_automatic and not duplicate_keys(names, message):
+        elif wanted.is_automatic and not duplicate_keys(wanted.rollup, message):
             message = f"It could not be built from {order}."
         return RollupOutcome(error=LoaderError(code=error.code, message=message))
     finally:

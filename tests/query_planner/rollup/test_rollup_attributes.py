@@ -13,9 +13,10 @@ import pytest
 from event_routes import rollup_advice
 from planner_spread_world import ACME, SpreadWorld, world_of
 
-from accel_dask.errors import SchemaUnsupported, ValidationFailed
+from accel_dask.errors import ConfigError, SchemaUnsupported, ValidationFailed
 from accel_dask.model.datasets.dataset import Rollup
-from accel_dask.model.datasets.rollup import describe_rollup
+from accel_dask.model.datasets.rollup import describe_rollup, parse_rollup, resolve_rollups
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.pipeline import plan_query
@@ -36,9 +37,12 @@ TABLES = {
     "products": "SELECT 'p' || i AS sku, 'b' || i % 2 AS brand, (i % 2)::INTEGER AS pack FROM range(25) t(i)",
     "nations": "SELECT i AS nation, 'n' || i % 2 AS name FROM range(3) t(i)",
     "twice": "SELECT i % 2 AS channel, 'c' || i AS label FROM range(3) t(i)",
+    "tags": "SELECT (i * i % 47)::INTEGER AS shop, 't' || i % 3 AS tag, i % 2 AS is_current FROM range(70) t(i)",
+    "copies": "SELECT i % 2 AS channel FROM range(33) t(i)",
     "codes": "SELECT ['1', '01'][i + 1] AS code, i AS kind FROM range(2) t(i)",
 }
 STORE, PRODUCT = "stores[id = store]", "products[sku = sku]"
+TAG = "tags[shop = store]"
 MEASURES = "count(*), sum(price), count(price), max(price)"
 ROLLUPS = (
     f"star: {STORE}.region, {PRODUCT}.brand, {PRODUCT}.pack, channel; {MEASURES}",
@@ -46,6 +50,8 @@ ROLLUPS = (
     f"snow: nations[nation = {STORE}.nation].name, {STORE}.name; {MEASURES}",
     f"mixed: {STORE}.nation, sku; {MEASURES}",
     f"roles: {STORE}.region, stores[id = origin].region; {MEASURES}",
+    f"tagged: date_trunc('day', ts), ALL {TAG}, {TAG}.tag, {TAG}.is_current, {STORE}.name, stores[id = {TAG}.is_current].name; count(*), min(price)",
+    f"""weighted: date_trunc('day', ts), channel; sum(origin // ("{STORE}.id" + 1)), max("{PRODUCT}.sku"), bitstring_agg("{STORE}.id", 0, 63), bitstring_agg("{PRODUCT}.sku")""",
 )
 # The rollup, the datasets that the executors still read, and the statement.
 CASES = """
@@ -108,6 +114,21 @@ star | sales | select count(*) from sales where sku <> all (select sku from prod
 star | sales | select region, count(*) from sales join stores on store = id where not (sku in (select sku from products where brand = 'b0') and channel = 1) group by 1
 snow | sales | select count(*) from sales left join stores s on store = id and s.name = 1 where nation in (select nation from nations where name = 'n1')
 mixed | sales products | select nation, count(*) from sales f join stores on store = id where exists (from products p where p.sku > f.sku and pack = 1) group by 1
+tagged | sales | select tag, count(*), min(price) from sales join tags on shop = store and is_current = 1 group by 1
+tagged | sales | select tag, name, count(*) from sales left join tags on shop = store left join stores on id = store group by 1, 2
+tagged | sales | select name, count(*) from sales left join tags on shop = store join stores on id = is_current group by 1
+tagged | sales | select count(*) from sales, tags where shop = store and store in (select id from stores where name = 1)
+tagged | sales tags stores | select count(*), min(price) from sales join tags on shop = store join stores on id = store where ts > '2024-01-02 01:00' and tag = 't1' and name = 1
+weighted | sales | select channel, sum(origin // (id + 1)), count(distinct id) from sales left join stores on store = id group by 1
+weighted | sales stores | select sum(origin // (id + 1)), count(distinct id) from sales left join stores on store = id where ts > '2024-01-02 01:00'
+weighted | sales | select count(distinct p.sku), max(p.sku) from sales f left join products p on p.sku = f.sku where channel = 1
+ | sales | select min(price) + count(*) from sales
+ | sales stores | select name, min(price), count(*) from sales join stores on id = store group by 1
+ | sales tags | select count(*) from sales where store in (select shop from tags where tag = 't1')
+ | sales tags | select count(*) from sales where not exists (from tags where shop = store)
+ | sales tags | select tag, count(*) from sales left join tags on shop = store and is_current = 1 group by 1
+ | sales tags | select a.tag, b.tag, count(*) from sales, tags a, tags b where a.shop = store and b.shop = store group by 1, 2
+ | sales tags | select tag, count(*) from sales join tags on shop = store where store in (select shop from tags where tag = 't1') group by 1
  | sales stores | select count(*) from sales where store not in (select id from stores where region = 'r1')
  | sales stores | select count(*) from sales where origin not in (select id from stores where region = 'r1')
  | sales stores | select count(*) from sales where (store in (select id from stores where region = 'r1')) is null
@@ -137,7 +158,7 @@ mixed | sales products | select nation, count(*) from sales f join stores on sto
  | sales stores | select region, count(*) from sales join stores on store = id and origin = nation group by 1
  | sales stores | select region, count(*) from sales join (from stores where name = 1 offset 0) s on store = id group by 1
  | sales stores | select count(s), max(area) from sales join stores s on store = id
- | sales | select 'r1' as "stores[id = store].region", count(*) from sales where "stores[id = store].region" = 'r1' and ts >= '2024-01-02'
+ | sales | select 'r1' as "stores[id = store].region", sum(price) from sales where "stores[id = store].region" = 'r1' and ts >= '2024-01-02'
  | sales | select 1 as "rollup:count(*)", count(*) from sales where "rollup:count(*)" = 1
  | sales stores | select name, s.name, count(*) from sales join stores s on store = id group by rollup (name, s.name)
  | sales stores | select region, rank() over w from sales join stores on store = id group by 1 window w as (order by sum(price), region) order by 2
@@ -202,8 +223,9 @@ def changed(world: SpreadWorld, routes: Mapping[DatasetId, DatasetRoute]) -> Spr
 @pytest.mark.parametrize(("rollup", "tables", "sql"), PARSED, ids=[sql for _, _, sql in PARSED])
 def test_statement_reads_attributes(world: SpreadWorld, rollup: str, tables: str, sql: str) -> None:
     plan = world.plan(sql)
-    if "median" in sql and plan.fragments[0].inputs:  # A distributed percentile reads the rows.
-        rollup, tables = "", "sales stores"
+    # A distributed query reads neither value counts nor bitmaps.
+    if ("median" in sql or rollup == "weighted") and plan.fragments[0].inputs:
+        rollup, tables = "", "sales products" if "products" in sql else "sales stores"
     assert check(world, plan) == rollup
     assert tables_read(plan) == set(tables.split())
     scan = plan_query(sql, replace(world.context, use_rollups=False))
@@ -307,7 +329,9 @@ def test_random_joins_give_the_same_result(plain: duckdb.DuckDBPyConnection, cou
     )
     wide = f"wide: {attributes}, {PRODUCT}.brand, {PRODUCT}.pack, channel; {MEASURES}"
     keyed = f"keyed: {STORE}.region, {STORE}.nation, {STORE}.name, sku, channel; {MEASURES}"
-    world, rng, cache = star_world(plain, 1, wide, keyed), random.Random(count), StatementCache()
+    repeated = f"repeated: ALL twice[channel = channel], twice[channel = channel].label, {STORE}.region, {PRODUCT}.brand; {MEASURES}"
+    world = star_world(plain, 1, wide, keyed, repeated)
+    rng, cache = random.Random(count), StatementCache()
     replaced = 0
     for sql in (random_star(rng) for _ in range(count)):
         try:
@@ -335,6 +359,22 @@ def test_separately_compiled_filters_read_attributes(world: SpreadWorld) -> None
         plan = plan_query(sql, world.context, cache)
         assert check(world, plan) == ("" if "name" in condition else "star")
         assert plan.filtered or plan.fragments[0].inputs
+
+
+def test_filter_on_a_conditional_left_join_sees_only_its_matches(world: SpreadWorld) -> None:
+    cache = StatementCache()
+    for pack, brand in [(0, "is null"), (1, "is null"), (1, "= 'b0'"), (0, "= 'b0'")]:
+        sql = f"select count(*) from sales f left join products p on p.sku = f.sku and pack = {pack} where channel = 1 and brand {brand}"
+        assert check(world, plan_query(sql, world.context, cache)) == "star"
+
+
+def test_not_in_keeps_its_subquery_once_the_key_has_nulls(world: SpreadWorld) -> None:
+    sql = "select count(*) from sales where sku not in (select sku from products where pack = 1)"
+    cache, key = StatementCache(), DatasetId(ACME, "products")
+    assert check(world, plan_query(sql, world.context, cache)) == "star"
+    route = world.context.routing.datasets[key]
+    unknown = replace(route, shards=tuple(replace(shard, stats=()) for shard in route.shards))
+    assert "products" in tables_read(plan_query(sql, changed(world, {key: unknown}).context, cache))
 
 
 def test_rollup_of_other_dimension_rows_is_not_read(world: SpreadWorld) -> None:
@@ -379,7 +419,7 @@ def test_required_rollup_serves_its_statement(plain: duckdb.DuckDBPyConnection) 
     required = {}
     for rollup, _, sql in PARSED:
         found = [one for one in requirements_of(sql, context) if one.dataset.name == "sales"]
-        if rollup and len(found) == 1 and "twice" not in sql:
+        if rollup not in {"", "tagged"} and len(found) == 1 and "twice" not in sql:
             dimensions = tuple(sorted(map(str, found[0].requirement.dimensions)))
             assert not {"store", "origin"}.intersection(dimensions), sql
             required.setdefault(dimensions, (found[0].requirement.measures, sql))
@@ -394,6 +434,7 @@ def test_required_rollup_serves_its_statement(plain: duckdb.DuckDBPyConnection) 
     ("dimension", "error", "names"),
     [
         ("twice[channel = channel].label", ValidationFailed, ["twice", "channel"]),
+        ("ALL copies[channel = channel]", ValidationFailed, ["copies", "channel", "16"]),
         ("codes[code = channel].kind", SchemaUnsupported, ["code", "VARCHAR", "BIGINT"]),
         (f"{STORE}.area", SchemaUnsupported, ["area", "BIGINT[]"]),
         (f"{STORE}.regions", SchemaUnsupported, ["regions", "Region"]),
@@ -406,3 +447,16 @@ def test_invalid_attribute_is_rejected(
     with pytest.raises(error) as raised:
         star_world(plain, 1, f"wrong: {dimension}; count(*)")
     assert all(name in str(raised.value) for name in names)
+
+
+@pytest.mark.parametrize("name", ['"order info"', '"order"'])
+def test_field_of_a_column_whose_name_needs_quotes_is_resolved(name: str) -> None:
+    columns = [Column(name=name.strip('"'), type="STRUCT(a BIGINT)")]
+    rollups = [parse_rollup(f"fields: {name}.a; count(*)")]
+    (resolved,) = resolve_rollups(DatasetId(ACME, "sales"), rollups, columns)
+    assert resolved.dimensions == (f"{name}['a']",)
+
+
+def test_two_spellings_of_one_attribute_are_reported(plain: duckdb.DuckDBPyConnection) -> None:
+    with pytest.raises(ConfigError, match="two dimensions"):
+        star_world(plain, 1, f'twice: {STORE}.name, "stores[id=store].name"; count(*)')

@@ -128,3 +128,35 @@ def test_required_rollup_stores_an_expression_of_an_attribute(
         plan = gateway.plan(sql, dialect)
         assert plan.datasets[0].rollup, list(plan.rollups)
         assert gateway.world.run(plan) == expected
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+@pytest.mark.parametrize(
+    ("value", "source"),
+    [
+        ("sum(items * total), max(placed)", "JOIN orders ON id = order_id"),
+        ("max(packed::date - joined)", "LEFT JOIN orders ON id = order_id"),
+        ("count(DISTINCT total)", "LEFT JOIN orders ON id = order_id AND channel = 'c1'"),
+        ("count(DISTINCT email)", "JOIN orders ON order_id = id"),
+        ("count(*)", "LEFT JOIN orders ON id = order_id AND placed IS NULL WHERE channel IS NULL"),
+        ("count(*)", "JOIN orders ON total = items AND id = order_id"),
+        ("count(*)", "WHERE order_id IN (SELECT id FROM orders WHERE placed IS NOT NULL)"),
+        ("count(*)", "WHERE NOT EXISTS (SELECT 1 FROM orders WHERE id = order_id AND id > 90)"),
+    ],
+)
+def test_required_rollup_has_no_row_for_each_order(dialect: str, value: str, source: str) -> None:
+    sql = f"SELECT {value} FROM lines {source}"
+    with planning_gateway(1, {}, counts_values=True, **SITE) as scanning:
+        scan = scanning.plan(sql, dialect)
+        routes = sorted(scan.routes, key=lambda route: route.dataset_id.name)
+        constants = {n: scan.values[n] for n in storable_parameters(scan.statement, routes)}
+        (_, required, _), *_ = bound_requirements(
+            scan.statement, routes, scan.filtered, None, constants
+        )
+        expected = scanning.world.run(scan)
+    rollup = f"r: {', '.join(map(str, required.dimensions))}; {', '.join(required.measures)}"
+    with planning_gateway(1, {"lines": [rollup]}, counts_values=True, **SITE) as gateway:
+        plan = gateway.plan(sql, dialect)
+        assert [one.dataset for one in plan.fragments[0].tokens] == ["lines"], rollup
+        assert sum(rows for (rows,) in plan.routes[0].rollup_rows) < 30, rollup
+        assert gateway.world.run(plan) == expected

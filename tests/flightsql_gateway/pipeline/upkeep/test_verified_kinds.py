@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 from access_site import ADMIN, AccessSite, access_site
 from executor_builders import TENANT
-from reuse_lake import BY_CALENDAR, GRANTS, KINDS, PAGE_ROLLUPS, ROLLUP_OF, ShopLake
+from reuse_lake import BY_CALENDAR, GRANTS, KINDS, LEFT_JOINS, PAGE_ROLLUPS, ROLLUP_OF, ShopLake
 from whole_cluster import Lakehouse
 
 from accel_dask.model.datasets.dataset import Spread
@@ -46,8 +46,7 @@ def with_wrong_value(table: pa.Table, index: int) -> pa.Table:
 
 @pytest.mark.parametrize(
     ("kind", "user"),
-    # No rollup replaces a left join with a table that has a row policy.
-    [pair for pair in product(QUERIES, [ADMIN, "clerk"]) if pair != ("outer attribute", "clerk")],
+    [*product(QUERIES, [ADMIN]), *product([x for x in QUERIES if x not in LEFT_JOINS], ["clerk"])],
 )
 def test_every_column_is_compared(site: AccessSite, kind: str, user: str) -> None:
     verifier = site.app.pipeline.verifier
