@@ -681,6 +681,14 @@ def _on_ascii(function: Callable[..., str], *operands: Constant) -> Constant:
     return Constant("text", function(*strings)) if "".join(strings).isascii() else _unknown()
 
 
+def _unless_equal(value: Constant, other: Constant) -> Constant:
+    """Compute `nullif`, unless its result is NULL."""
+    if value.value == other.value:
+        _unknown()
+    is_integer = value.kind == other.kind == "integer"
+    return value if is_integer else _on_ascii(lambda text, _: text, value, other)
+
+
 def _left(text: Constant, length: Constant) -> Constant:
     return _on_ascii(lambda value: value[: _int32(length)], text)
 
@@ -908,7 +916,7 @@ _FUNCTIONS: Final[dict[tuple[str, int], Callable[..., Constant]]] = {
     **{(name, 1): partial(_on_ascii, str.upper) for name in names_of("upper")},
     **dict.fromkeys([("trim", 1), ("trim", 2)], _unknown),
     ("left", 2): _left,
-    ("nullif", 2): partial(_on_ascii, lambda text, other: _unknown() if text == other else text),
+    ("nullif", 2): _unless_equal,
     **{("concat", count): _concatenate for count in range(2, 7)},
 }
 """The functions by name and number of arguments."""

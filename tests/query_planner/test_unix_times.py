@@ -89,6 +89,13 @@ LAST_DAYS: Final = f"s >= {START + 2 * DAY + 60}"
         ("postgres", "s >= date_part('epoch', TIMESTAMPTZ '2024-04-19 00:01:00.25Z')"),
         ("postgres", "s >= extract(epoch FROM TIMESTAMP '2024-04-19 00:01:00.5')::bigint"),
         ("postgres", "ms >= extract(epoch FROM now()) * 1000 - 129540000"),
+        *((x, f"ms / 1000 >= {START + 2 * DAY + 60}") for x in ("duckdb", "postgres", "mysql")),
+        ("duckdb", "TIMESTAMP 'epoch' + INTERVAL 1 SECOND * s >= '2024-04-19 00:01'"),
+        ("postgres", "TIMESTAMP 'epoch' + s * INTERVAL '1 second' >= '2024-04-19 00:01'"),
+        ("postgres", "TIMESTAMP 'epoch' + ms / 1000 * INTERVAL '1 second' >= '2024-04-19 00:01'"),
+        ("mysql", "FROM_UNIXTIME(narrow) >= '2024-04-19 00:01:00'"),
+        ("mysql", "FROM_UNIXTIME(ms / 1000) BETWEEN '2024-04-19 00:01:00' AND '2024-04-21'"),
+        ("mysql", "CONVERT_TZ(FROM_UNIXTIME(s), 'UTC', 'Europe/Berlin') >= '2024-04-19 02:01:00'"),
         ("mysql", "s >= UNIX_TIMESTAMP('2024-04-19 00:01:00')"),
         ("mysql", "ms >= UNIX_TIMESTAMP(NOW() - INTERVAL 2159 MINUTE) * 1000"),
     ],
@@ -196,6 +203,26 @@ def test_double_is_rounded_when_it_is_cast_to_a_decimal(gateway: PlanningGateway
     _checked(gateway, f"SELECT count(*) AS n FROM events WHERE us > {last}e0::DECIMAL(38, 6)")
 
 
+@pytest.mark.parametrize("time", ["narrow", "ms DIV 1000", "us / 1000000", "ns DIV 1000000000"])
+@pytest.mark.parametrize("condition", ["{} < '2024-04-19'", "NOT ({} >= '2024-04-19')"])
+def test_negative_unix_time_stays_null(gateway: PlanningGateway, time: str, condition: str) -> None:
+    """A result column is never replaced with a range, so it serves as the oracle."""
+    condition = condition.format(f"FROM_UNIXTIME({time})")
+    filtered, counted = (
+        gateway.world.relation(gateway.plan(sql, "mysql")).fetchall()
+        for sql in (
+            f"SELECT count(*) AS n FROM events WHERE {condition}",
+            f"SELECT count(CASE WHEN {condition} THEN 1 END) AS n FROM events",
+        )
+    )
+    assert filtered == counted
+
+
+def test_limit_among_nanoseconds_is_not_after_all_times(gateway: PlanningGateway) -> None:
+    time = f"to_timestamp(if(ns > {(START + DAY) * 10**9}, 0, ns) / 1e9)"
+    _checked(gateway, f"SELECT count(*) AS n FROM events WHERE {time} > '2024-04-17 12:00'")
+
+
 def test_conversion_in_the_wrong_unit_still_fails(gateway: PlanningGateway) -> None:
     plan = gateway.plan("SELECT count(*) FROM events WHERE to_timestamp(ns) > '2024-04-19'")
     with pytest.raises(duckdb.ConversionException):
@@ -220,6 +247,7 @@ class _Statements(random.Random):
                 f"epoch_ms({self.number(column, 1000)}::BIGINT)",
                 f"make_timestamp({self.number(column, 10**6, ['//'])})",
                 f"(TIMESTAMP 'epoch' + {self.number(column, 1)}::DOUBLE * INTERVAL 1 SECOND)",
+                f"(TIMESTAMPTZ 'epoch' + INTERVAL '1 ms' * {self.number(column, 1000)}::DOUBLE)",
             ]
         )
 
@@ -250,11 +278,16 @@ class _Statements(random.Random):
         return time if is_time else str(self.choice(numbers))
 
     def condition(self, column: str) -> str:
-        is_time = self.random() < 0.4
+        is_time, unit = self.random() < 0.4, column
         operand = (
             self.time(column) if is_time else self.choice([*[column] * 4, f"{column}::DOUBLE"])
         )
-        low, high = (self.limit(column, is_time) for _ in range(2))
+        if operand == column and self.random() < 0.4:
+            unit = self.choice(["s", "ms"])
+            operand = self.number(column, TICKS[unit])
+        if self.random() < 0.2:
+            operand = f"CASE WHEN {column} >= {self.choice([0, START + DAY])} THEN {operand} END"
+        low, high = (self.limit(unit, is_time) for _ in range(2))
         one, other = (f"{operand} {self.choice(['<', '<=', '>', '>='])} {x}" for x in (low, high))
         between = f"{operand} {self.choice(['', 'NOT'])} BETWEEN {low} AND {high}"
         return self.choice([one, f"{one} AND {other}", f"({one} OR {other})", between, "true"])

@@ -291,9 +291,12 @@ class _Compiler:
             # Whether a statement fails must not depend on the statistics of hidden rows.
             if not found or (self._has_definitions and any(x.can_overflow for x in found.steps)):
                 continue
+            if any(step.domain for step in found.steps) and not _treats_null_as_false(comparison):
+                continue
             key = names.bindings.find(found.column)
             places = key[0].columns.get(key[1], OutputColumn()).copy_of if key else ()
-            if found.is_total or {ordinary_ticks(routes[t], c) for t, c in places} == {found.ticks}:
+            ticks = {ordinary_ticks(routes[table], column) for table, column in places}
+            if found.is_total or (len(ticks) == 1 and found.accepts(*ticks)):
                 column = plain(self._parsed.text[slice(*_span(found.column))])
                 terms = found.terms(comparison, operand, constants)
                 yield comparison, _Slot(index, 0, terms, column)
@@ -342,6 +345,12 @@ def _filters_rows(comparison: exp.Expr) -> bool:
         isinstance(comparison.parent, exp.Escape) or comparison.expression.find(exp.Column)
     )
     return isinstance(clause, exp.Where | exp.Join) and has_text and is_plain and not is_pattern
+
+
+def _treats_null_as_false(condition: exp.Expr) -> bool:
+    while isinstance(condition.parent, exp.And | exp.Or | exp.Paren):
+        condition = condition.parent
+    return isinstance(condition.parent, exp.Where) or condition.arg_key == "on"
 
 
 def _is_replaceable(node: exp.Expr) -> bool:

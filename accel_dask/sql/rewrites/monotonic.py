@@ -3,7 +3,7 @@
 A *threshold* is a rational number that lies between two values: `y >= 5` has the threshold
 `5 - EPSILON`, and `y > 5` has `5 + EPSILON`. Each operation maps a threshold of its result to the
 threshold of its operand at which the result crosses it. Times and intervals count in microseconds.
-The column can also be an integer that the expression converts to a time, as `to_timestamp(n)` does.
+The column can also be a Unix time, as in `to_timestamp(n)` or `n / 1000`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable, Container, Sequence
 from fractions import Fraction
 from functools import partial, reduce
-from itertools import product
+from itertools import dropwhile, product
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -38,9 +38,16 @@ from accel_dask.sql.constants import (
     unix_conversion_of,
 )
 from accel_dask.sql.date_numbers import DAYS, PART_NODES, WIDE_NUMBERS, first_day_from, numbering_of
-from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
+from accel_dask.sql.folding import (
+    Folded,
+    Folder,
+    branches_of,
+    is_conditional,
+    results_of,
+    time_test,
+)
 from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
-from accel_dask.sql.nodes import has_only, unparenthesized
+from accel_dask.sql.nodes import conjuncts_of, has_only, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import Values, called
 from accel_dask.sql.zone_rules import ZoneRules, Zones
@@ -80,6 +87,9 @@ ORDINARY_TIMES: Final = range(units_later(0, 1000 - 1970, "year"), _END_OF_MILLE
 
 Inverse = Callable[[Fraction, Values], Fraction]
 """Maps a threshold, given the statement's parameters. It raises ValueError if it is not sure."""
+Range = tuple[float, float]
+"""The first value of a column in a range, and the first after it. Each is whole or infinite."""
+EVERYTHING: Final = -math.inf, math.inf
 
 
 class Limit(NamedTuple):
@@ -114,7 +124,10 @@ class Step(NamedTuple):
     can_overflow: bool = False
     is_identity: bool = False
     """Whether the result equals the operand for all `ORDINARY_TIMES` and all parameters."""
-    reads_unix_time: bool = False
+    to_unix_time: Inverse | None = None
+    """For a conversion of a Unix time, the inverse without any shift or time zone."""
+    domain: Callable[[Values], Range] | None = None
+    """The range of the column outside which the result is NULL. Only a last step can have one."""
 
 
 class Inverter:
@@ -141,8 +154,8 @@ class Inverter:
                 return None
             steps.append(step)
             node = step.operand
-        conversions = sum(step.reads_unix_time for step in steps)
-        is_unix_time = conversions == 1 and self.kind(node) == INTEGER
+        conversions = sum(bool(step.to_unix_time) for step in steps)
+        is_unix_time = conversions <= 1 and self.kind(node) == INTEGER
         return steps if is_unix_time or (self.kind(node) in TIMES and not conversions) else None
 
     def _step(self, node: exp.Expr) -> Step | None:
@@ -152,7 +165,7 @@ class Inverter:
             return Step(found[1], lambda threshold, _: first_day_from(threshold) - EPSILON)
         operands = [one for one in node.iter_expressions() if one.find(exp.Column)]
         if is_conditional(node) or (operands[1:] and self.kind(node) == INTEGER):
-            return self.guard(node)
+            return self.guard(node) or self._piecewise(node)
         kind, inner = self.kind(node), self.kind(operands[0]) if len(operands) == 1 else ""
         if not (kind and inner):
             return None
@@ -160,8 +173,8 @@ class Inverter:
             return self._arithmetic(node, operands[0], kind, inner)
         if inner in {INTEGER, DOUBLE} and (unix := unix_conversion_of(node)):
             is_valid = unix[0] == SECOND or self._names.type_of(unix[1]) in _SIGNED
-            step = Step(unix[1], partial(_before_unix_time, unix[0]), reads_unix_time=True)
-            return step if is_valid else None
+            inverse = partial(_before_unix_time, unix[0])
+            return Step(unix[1], inverse, to_unix_time=inverse) if is_valid else None
         if inner in _NUMBERS:
             return _number_function(node, operands[0], kind, inner)
         if kind in TIMES and inner in TIMES:
@@ -203,9 +216,10 @@ class Inverter:
             return None
         if Folder(partial(cases.if_null, value)).fold(node) is not None:
             return None
-        inner = (self.steps(value) or ()) if cases.limited else ()
-        if any(step.is_decreasing for step in inner):
+        inner = self.steps(value) if cases.limited else ()
+        if inner is None or any(step.is_decreasing or step.domain for step in inner):
             return None
+        reads_time = all(self.kind(column) in TIMES for column in value.find_all(exp.Column))
         constants = {
             sides: self.constant(x if isinstance(x, exp.Expr) else exp.Literal.number(x))
             for sides, x in results.items()
@@ -227,11 +241,103 @@ class Inverter:
                     agrees = high is not None and high < threshold
                 else:
                     agrees = low is not None and low > threshold
-                is_beyond = not agrees and low and to_time(low, values) >= _END_OF_MILLENNIUM
-                _provided(agrees or is_beyond, threshold)
+                if not agrees:
+                    is_beyond = reads_time and low and to_time(low, values) >= _END_OF_MILLENNIUM
+                    _provided(is_beyond, threshold)
             return threshold
 
         return Step(value, inverse, is_costly=False, is_identity=not (checks or limits))
+
+    def _piecewise(self, node: exp.Expr) -> Step | None:
+        """Return the step to the column from `CASE WHEN <range> THEN f(column) ELSE g(column) END`.
+
+        The CASE need not be monotonic, but it must cross each inverted threshold only once.
+        """
+        (condition, *others), results = zip(*branches_of(node) or [(None, node)], strict=True)
+        columns, kind = [*node.find_all(exp.Column)], self.kind(node)
+        if not condition or any(others) or len({*columns}) > 1 or kind in {"", EXACT, INTERVAL}:
+            return None
+        tests = conjuncts_of(condition)
+        if any(self.kind(one) != kind for one in results) or not all(map(self.is_limit, tests)):
+            return None
+        operands = [*results, *(test.this for test in tests)]
+        paths = [path for path in map(self.steps, operands) if path is not None]
+        steps = [step for path in paths for step in path]
+        if len(paths) < len(operands) or any(step.is_decreasing for step in steps):
+            return None
+        limits = [
+            (is_lower, self._crossing(test, path, index, is_after))
+            for test, path in zip(tests, paths[len(results) :], strict=True)
+            for is_lower, is_after, index in LIMITS[type(test)]
+        ]
+        unit = DAY_MICROSECONDS if self.kind(columns[0]) == DATE else 1
+        branches = [partial(inverted, [x.inverse for x in path]) for path in paths[: len(results)]]
+
+        def chosen(values: Values) -> Range:
+            ends = [(is_lower, _next(limit(values), unit)) for is_lower, limit in limits]
+            return (
+                max((at for is_lower, at in ends if is_lower), default=-math.inf),
+                min((at for is_lower, at in ends if not is_lower), default=math.inf),
+            )
+
+        def domain(values: Values) -> Range:
+            # This raises ValueError unless all operands are NULL for the same rows.
+            ((start, end),) = {domain_of(path, values) for path in paths}
+            low, high = EVERYTHING if others else chosen(values)
+            return max(start, low), min(end, high)
+
+        def inverse(threshold: Fraction, values: Values) -> Fraction:
+            inside, *outside = (_next(branch(threshold, values), unit) for branch in branches)
+            if outside and outside != [inside]:
+                low, high = chosen(values)
+                _provided(all(low <= at <= high for at in (inside, *outside)), threshold)
+            return inside - EPSILON
+
+        unix = next(filter(None, map(unix_inverses, paths)), None)
+        return Step(
+            columns[0],
+            inverse,
+            can_overflow=bool(unix) or any(step.can_overflow for step in steps),
+            to_unix_time=partial(inverted, unix) if unix else None,
+            domain=domain if not others or any(step.domain for step in steps) else None,
+        )
+
+    def is_limit(self, node: exp.Expr) -> bool:
+        """Return whether `node` compares a number with a lower or an upper limit, or with both."""
+        is_limit = type(node) in LIMITS and has_only(node, "this", "expression", "low", "high")
+        return is_limit and self.kind(node.this) in _NUMBERS
+
+    def _crossing(
+        self, test: exp.Expr, path: Sequence[Step], index: int, is_after: bool
+    ) -> Callable[[Values], Fraction]:
+        """Compile the column's threshold for a `Limit` of `test`, whose operand has this `path`."""
+        keys = ("low", "high") if isinstance(test, exp.Between) else ("expression",)
+        kind, limit = self.kind(test.this), self.constant(test.args[keys[index]])
+        inverses, side = [step.inverse for step in path], EPSILON if is_after else -EPSILON
+        return lambda values: inverted(inverses, number_as(kind, limit(values)) + side, values)
+
+    def _since_origin(self, node: exp.Add, operand: exp.Expr) -> Step | None:
+        """Return the step for a sum such as `TIMESTAMP 'epoch' + n * INTERVAL '1 second'`."""
+        origin = self.constant(node.expression if operand is node.this else node.this)
+        if not isinstance(multiple := unparenthesized(operand), exp.Mul):
+            return None
+        count, interval = multiple.this, multiple.expression
+        if self.kind(count) == INTERVAL:
+            count, interval = interval, count
+        unit, is_integer = self.constant(interval)(()), self._names.type_of(count) in _SIGNED
+        length = int(unit.value) if unit and not (unit.months or unit.days) else 0
+        # DuckDB limits an integer factor to 32 bits, which is too few for any smaller unit.
+        units = {SECOND} if is_integer else {SECOND, 1000, 1} if self.kind(count) == DOUBLE else ()
+        if length not in units:
+            return None
+
+        def unshifted(threshold: Fraction, _: Values) -> Fraction:
+            return (threshold if is_integer else _before_microseconds(threshold)) / length
+
+        def inverse(threshold: Fraction, values: Values) -> Fraction:
+            return unshifted(threshold - _value(origin(values), TIMES), values)
+
+        return Step(count, inverse, can_overflow=is_integer, to_unix_time=unshifted)
 
     def _can_replace(self, node: exp.Expr, value: exp.Expr, checked: Container[int]) -> bool:
         """Return whether the rest of `node` neither rounds `value` nor is invalid.
@@ -304,6 +410,8 @@ class Inverter:
 
     def _arithmetic(self, node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
         """Return the step for an operator whose other operand is constant."""
+        if isinstance(node, exp.Add) and kind in TIMES and inner == INTERVAL:
+            return self._since_origin(node, operand)
         is_left, is_sum = operand is node.this, isinstance(node, exp.Add | exp.Sub | exp.DateAdd)
         other = self.constant(node.expression if is_left else node.this)
         is_decreasing = isinstance(node, exp.Sub) and not is_left
@@ -377,11 +485,11 @@ class _Cases:
             return test.if_finite
         if _part(node) in {"year", "month"}:  # The difference of two times has neither.
             *_, interval = node.iter_expressions()
-            if inverter.kind(interval) == INTERVAL and (steps := inverter.steps(interval)):
+            steps = inverter.kind(interval) == INTERVAL and inverter.steps(interval)
+            if steps and not steps[-1].domain:
                 self.checks[id(node)] = partial(inverted, [x.inverse for x in steps], EPSILON)
                 return 0
-        is_limit = type(node) in LIMITS and has_only(node, "this", "expression", "low", "high")
-        if not is_limit or inverter.kind(node.this) != INTEGER:
+        if not inverter.is_limit(node) or inverter.kind(node.this) != INTEGER:
             return node
         self.limited.add(unparenthesized(node.this))
         holds, keys = True, ("low", "high") if isinstance(node, exp.Between) else ("expression",)
@@ -397,6 +505,22 @@ class _Cases:
 def inverted(inverses: Sequence[Inverse], threshold: Fraction, values: Values) -> Fraction:
     """Map `threshold` through `inverses`, from the outside in; see `Inverse` for errors."""
     return reduce(lambda at, inverse: inverse(at, values), inverses, threshold)
+
+
+def unix_inverses(steps: Sequence[Step]) -> list[Inverse]:
+    """Return the inverses that map a time to the column, or none unless `steps` convert it."""
+    inner = [*dropwhile(lambda step: not step.to_unix_time, steps)]
+    return [step.to_unix_time or step.inverse for step in inner]
+
+
+def domain_of(steps: Sequence[Step], values: Values) -> Range:
+    """Return the column's range outside which `steps` return NULL; see `Inverse` for errors."""
+    return steps[-1].domain(values) if steps and steps[-1].domain else EVERYTHING
+
+
+def _next(threshold: Fraction, unit: int) -> int:
+    """Return the first multiple of `unit` after `threshold`."""
+    return math.ceil(threshold / unit) * unit
 
 
 def _number_function(node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
@@ -418,7 +542,7 @@ def _number_function(node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -
             threshold = unit * _before_round(threshold / unit, to_even=inner == DOUBLE)
         return _before_double(threshold) if kind == DOUBLE else threshold
 
-    return Step(operand, inverse, can_overflow=kind != DOUBLE)
+    return Step(operand, inverse, is_costly=is_floor, can_overflow=kind != DOUBLE)
 
 
 def _converts_exactly(inner: str, kind: str) -> bool:
@@ -481,9 +605,12 @@ def _before_double(threshold: Fraction) -> Fraction:
 
 def _before_unix_time(unit: int, threshold: Fraction, _: Values) -> Fraction:
     """Invert a conversion to a time. Only seconds are given as a double."""
-    if unit == SECOND:
-        threshold = _before_double(_before_round(threshold, to_even=True))
-    return threshold / unit
+    return (_before_microseconds(threshold) if unit == SECOND else threshold) / unit
+
+
+def _before_microseconds(threshold: Fraction) -> Fraction:
+    """Invert the rounding of a product of doubles to whole microseconds."""
+    return _before_double(_before_round(threshold, to_even=True))
 
 
 def _before_epoch(threshold: Fraction) -> Fraction:

@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from fractions import Fraction
 from functools import partial
-from itertools import dropwhile
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -43,12 +42,13 @@ from accel_dask.sql.rewrites.monotonic import (
     INTERVAL,
     LIMITS,
     THROUGH,
-    Inverse,
     Inverter,
     Limit,
     Step,
+    domain_of,
     inverted,
     number_as,
+    unix_inverses,
 )
 from accel_dask.sql.tree import ParsedQuery, Values
 from accel_dask.sql.types import VARCHAR
@@ -103,28 +103,31 @@ class TimeFunction(NamedTuple):
         return not self.is_text and all(step.is_total for step in self.steps)
 
     @property
-    def ticks(self) -> int | None:
-        """The ticks per second that the function expects in its column, or None if unknown."""
-        inner = [one.inverse for one in dropwhile(lambda x: not x.reads_unix_time, self.steps)]
+    def is_arithmetic(self) -> bool:
+        """Whether the function reads an integer without converting it to a time."""
+        return self.kind == INTEGER and not unix_inverses(self.steps)
+
+    def accepts(self, ticks: int) -> bool:
+        """Return whether the function suits a column with `ticks` per second. 0 means no time."""
         try:
-            ticks = inverted(inner, _SAMPLE_SECONDS * SECOND - EPSILON, ()) / _SAMPLE_SECONDS
+            sample = inverted(unix_inverses(self.steps), _SAMPLE_SECONDS * SECOND - EPSILON, ())
         except (ValueError, ArithmeticError):
-            return None
-        return round(ticks) or None
+            return False
+        return ticks > 0 and (self.is_arithmetic or ticks == round(sample / _SAMPLE_SECONDS))
 
     def terms(
         self, comparison: exp.Expr, operand: exp.Expr, constants: Sequence[Evaluator]
     ) -> Callable[[Values], list[Term] | None]:
         """Compile `comparison`, which compares this function, `operand`, with `constants`.
 
-        The result returns the equivalent conditions on the column, or None if there are none.
+        The result returns the equivalent conditions on the column, or None if there are none. They
+        are false instead of NULL outside the `domain` of a step.
         """
         kind = type(comparison)
         limits = _LIMITS[kind if comparison.this is operand else _MIRRORED.get(kind, kind)]
         is_decreasing = sum(step.is_decreasing for step in self.steps) % 2 == 1
-        inverses = [step.inverse for step in self.steps]
         ranges = partial(self.ranges, is_like=kind is exp.Like)
-        return partial(_terms, self.kind, ranges, inverses, is_decreasing, limits, constants)
+        return partial(_terms, self.kind, ranges, self.steps, is_decreasing, limits, constants)
 
 
 def time_function(node: exp.Expr, inverter: Inverter) -> TimeFunction | None:
@@ -162,7 +165,8 @@ def filters_computed_time(names: Names) -> bool:
     keys = filter(None, map(names.bindings.find, compared_outputs(names.parsed)))
     outputs = filter(None, (source.columns.get(name) for source, name in keys))
     computed = (one for output in outputs for one in output.expressions)
-    return any(time_function(one.unalias(), inverter) for one in computed)
+    functions = (time_function(one.unalias(), inverter) for one in computed)
+    return any(found and not found.is_arithmetic for found in functions)
 
 
 def _text(node: exp.Expr, inverter: Inverter) -> _Text | None:
@@ -245,14 +249,14 @@ def _length(interval: Constant) -> int:
 def _terms(
     kind: str,
     ranges: Callable[[Sequence[Constant]], _Ranges],
-    inverses: Sequence[Inverse],
+    steps: Sequence[Step],
     is_decreasing: bool,
     limits: Sequence[Limit],
     constants: Sequence[Evaluator],
     values: Values,
 ) -> list[Term] | None:
     known = [constant for evaluate in constants if (constant := evaluate(values))]
-    terms = []
+    inverses, ends = [step.inverse for step in steps], dict[str, int]()
     try:
         compared = ranges(known) if len(known) == len(constants) else ()
         for is_lower, is_after, index in limits if compared else ():
@@ -260,9 +264,13 @@ def _terms(
             threshold = last + EPSILON if is_after else first - EPSILON
             at = math.ceil(inverted(inverses, threshold, values))
             at += -at % DAY_MICROSECONDS if kind == DATE else 0
-            if not (0 <= at < 2**63 if kind == INTEGER else is_in_calendar(at)):
+            if not (abs(at) < 2**63 if kind == INTEGER else is_in_calendar(at)):
                 return None
-            terms.append((">=" if is_lower is not is_decreasing else "<", Constant(kind, at)))
+            ends[">=" if is_lower is not is_decreasing else "<"] = at
+        low, high = domain_of(steps, values)
     except (ValueError, ArithmeticError):
         return None
-    return sorted(terms, reverse=True) or None
+    limited = {">=": max(low, ends.get(">=", low)), "<": min(high, ends.get("<", high))}
+    terms = [(sign, Constant(kind, at)) for sign, at in limited.items() if isinstance(at, int)]
+    is_valid = all(kind == INTEGER or is_in_calendar(int(at.value)) for _, at in terms)
+    return terms if ends and is_valid else None

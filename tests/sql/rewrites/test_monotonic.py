@@ -206,6 +206,39 @@ def test_special_cases_select_the_same_rows(site: Site) -> None:
     assert replaced > 40
 
 
+def test_piecewise_functions_select_the_same_rows(site: Site) -> None:
+    rng, replaced = random.Random(0), 0
+    choices = {
+        "x": ["{t}", "{t}", "({t} + {i})", "({t} - {i})", "({i} + {t})", "{case}", "({case} + {i})"],
+        "case": ["CASE WHEN {c} THEN {x} END", "if({c}, {x}, {x})", "if({c}, {x}, {x})"],
+        "i": INTERVALS[:3],
+        "c": [
+            *(f"epoch_us({{x}}) {operator} {{n}}" for operator in ("<", "<=", ">=", ">")),
+            "epoch_us({t}) BETWEEN {n} AND {n}", "{c} AND {c}", "{c} OR {c}", "0 - epoch_us({t}) < {n}",
+        ],
+        "n": ["0", "1000000", "-1000", "1775001600000000", "1775001600000001", "32536771199000000"],
+        "f": [
+            *["{case}"] * 6, "{case}::DATE", "strftime({case}, '%Y-%m-%d')", "coalesce({case}, {t})",
+            "(epoch_us({t}) + date_part('year', {case} - TIMESTAMP '2026-01-01'))",
+            "CASE WHEN epoch_us({p}) < 0 THEN 0 WHEN epoch_us({p}) >= 0 THEN epoch_us({p}) WHEN isfinite({t}) THEN 7 END",
+        ],
+        "p": ["CASE WHEN epoch_us({t}) > 1000000 THEN {t} END"],
+    }  # fmt: skip
+    for _ in range(count := sample_size(600)):
+        x, choices["t"] = "{f}", [rng.choice(["ts", "ts", "tz", "d::TIMESTAMP", "endless"])]
+        while "{" in x and len(x) < 1000:
+            x = re.sub(r"{(\w+)}", lambda name: rng.choice(choices[name[1]]), x)
+        if "{" in x:
+            continue
+        a, b = (literal_near(site, x, rng) for _ in "ab")
+        condition = rng.choice(CONDITIONS[:-2]).format(x=x, a=a, b=b)
+        sql = f"SELECT count(*), sum(k) FROM events WHERE {condition}"
+        if "None" not in sql and (new := rewritten(site, sql)) != sql:
+            replaced += "epoch" not in new
+            assert site.oracle.sql(new).fetchall() == site.oracle.sql(sql).fetchall(), (sql, new)
+    assert replaced > count // 20
+
+
 @pytest.mark.parametrize(
     "form", ["if(isinf(ts), {0}, {1})", "coalesce({1}, CASE WHEN isinf(ts) THEN {0} END)"]
 )
@@ -285,6 +318,12 @@ def gateway() -> Iterator[PlanningGateway]:
         ("duckdb", "if(epoch_ms(started) < 0, 0, epoch_ms(started)) >= 1713500000123"),
         ("duckdb", "date_diff('hour', started, now()) < 24"),
         ("mysql", "UNIX_TIMESTAMP(started) >= UNIX_TIMESTAMP(NOW()) - 86400"),
+        ("mysql", "CONVERT_TZ(started, '+00:00', '-05:00') >= '2024-04-19'"),
+        ("mysql", "CONVERT_TZ(started, '+02:00', 'Asia/Tokyo') > '2024-04-19 10:30'"),
+        (
+            "mysql",
+            "DATE(CONVERT_TZ(started, 'UTC', 'America/New_York')) BETWEEN '2024-04-19' AND '2024-04-20'",
+        ),
         ("mysql", "DATEDIFF(NOW(), started) < 2"),
         ("mysql", "TO_DAYS(NOW()) - TO_DAYS(started) <= 1"),
         ("mysql", "TIMESTAMPDIFF(HOUR, started, NOW()) < 24"),

@@ -300,8 +300,8 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
         local: str = Sql("timezone({}, timezone('UTC', {}))", target, utc)
     else:
         local = shifted(utc, "+", literal(after), "MINUTE").sql
-    # The planner needs this form to match a rollup.
-    inside = Sql("epoch({}) BETWEEN 1 AND {}", utc, _LAST_SECOND)
+    # The planner needs a range of exact numbers to prune shards and to match a rollup.
+    inside = Sql("epoch_us({}) BETWEEN 1000000 AND {}", utc, _LAST_SECOND * 10**6)
     return moment.type.value("CASE WHEN {} THEN {} ELSE {} END", inside, local, moment)
 
 
