@@ -46,7 +46,7 @@ _MAX_PARAMETERS: Final = 32
 
 _PARSED_TYPE: Final = r"DATE|TIMESTAMP(?:TZ|\ WITH\ TIME\ ZONE)?|INTERVAL|UUID"
 _NUMBER_TYPE: Final = r"SMALLINT|INTEGER|BIGINT|DOUBLE|DECIMAL\(\d+, ?\d+\)"
-_PLAIN: Final = rf"(?:{STRING}|-?\d{{1,18}})"
+_PLAIN: Final = rf"(?:{STRING}|-?\d{{1,18}}(?:\.\d{{1,18}})?(?:[eE]-?\d\d?)?)"
 _END: Final = r"(?=\s*(?:[),]|$)|\s+(?:AND|AS|OR|THEN|GROUP|HAVING|ORDER|LIMIT)\b)"
 _CONSTANT: Final = re.compile(
     rf"""{QUOTED_NAME}
@@ -91,10 +91,7 @@ def parameterized(sql: str) -> Parameterized | None:
         return f"CAST(${number} AS {kind})" if kind else f"${number}"
 
     def operand(literal: re.Match[str]) -> str:
-        # Without a cast, DuckDB binds the statement again unless the value has the type of the
-        # other operand. A cast to INTEGER avoids that, and cannot change a comparison's result.
-        is_integer = literal[0][0] != "'" and abs(int(literal[0])) < 2**31
-        return " " + parameter(literal[0], "INTEGER" if is_integer else "")
+        return " " + parameter(literal[0], _type_of(literal[0]))
 
     pieces, copied = list[str](), 0
     for match in _CONSTANT.finditer(sql):
@@ -108,6 +105,22 @@ def parameterized(sql: str) -> Parameterized | None:
         copied = match.end()
     text = "".join([*pieces, sql[copied:]])
     return Parameterized(text, [*numbers]) if len(numbers) <= _MAX_PARAMETERS else None
+
+
+def _type_of(literal: str) -> str:
+    """Return the type to which the parameter for a compared `literal` is cast, or '' for none.
+
+    Without a cast, DuckDB binds the statement again unless the value has the type of the other
+    operand. A cast to the literal's own type avoids that, and cannot change a comparison's result.
+    """
+    if literal[0] == "'":
+        return ""
+    if "e" in literal.lower():
+        return "DOUBLE"
+    whole, _, fraction = literal.removeprefix("-").partition(".")
+    if fraction:
+        return f"DECIMAL({len(whole + fraction)},{len(fraction)})"
+    return "INTEGER" if int(whole) < 2**31 else ""
 
 
 class SmallResult(NamedTuple):
