@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from sqlglot import exp
 
+from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.model.tenant import MIB
 from accel_dask.query_planner.plan import Series, Verdict
 from accel_dask.sql.bind.scans import Scan
@@ -21,7 +22,7 @@ from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.functions.records import Group
 from accel_dask.sql.functions.table import REPEATABLE, names_where
-from accel_dask.sql.nodes import GROUPING_SETS, count_of, own_nodes, unparenthesized
+from accel_dask.sql.nodes import GROUPING_SETS, clauses_of, count_of, own_nodes, unparenthesized
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import Kind, Type
 
@@ -30,6 +31,8 @@ _MAX_ROWS: Final = 10**15
 _MAX_DEPTH: Final = 64
 SMALL_ROWS: Final = 122_880
 """The rows in one of DuckDB's row groups, which is the unit of a parallel scan."""
+_SMALL_COLLATED_ROWS: Final = SMALL_ROWS // 8
+"""Computing a string's sort key takes several times as long as grouping by the string."""
 _SMALL_BYTES: Final = 16 * MIB
 _CHEAP_NODES: Final = frozenset(
     [
@@ -104,7 +107,8 @@ class Estimator:
             is_small=is_cheap
             and len(scans) == 1
             and is_small(scans[0])
-            and self.needs_no_optimizer,
+            and self.needs_no_optimizer
+            and (not self._in_sort_keys or (scan_rows or 0) <= _SMALL_COLLATED_ROWS),
         )
 
     @cached_property
@@ -121,7 +125,21 @@ class Estimator:
             return False
         if exp.Order in kinds and exp.Limit in kinds and not select.args.get("group"):
             return False
-        return all(map(self._is_cheap, nodes))
+        return all(id(node) in self._in_sort_keys or self._is_cheap(node) for node in nodes)
+
+    @cached_property
+    def _in_sort_keys(self) -> frozenset[int]:
+        """The IDs of the nodes that compute the sort keys by which rows are grouped or ordered.
+
+        Such keys are computed after WHERE, so the optimizer saves none unless it can move a HAVING.
+        """
+        select = self._names.parsed.tree
+        if not select.args.get("group") or select.args.get("having"):
+            return frozenset()
+        clauses = clauses_of(select, "group", "order")
+        items = (x.this if type(x) is exp.Ordered else x for c in clauses for x in c.expressions)
+        nodes = (node for item in items if called(item) == SORT_KEY for node in item.walk())
+        return frozenset(id(node) for node in nodes if isinstance(node, exp.Column | exp.Replace))
 
     def _is_cheap(self, node: exp.Expr) -> bool:
         """Return whether `node` takes little time, even for a row with long strings.

@@ -97,6 +97,15 @@ def test_separately_compiled_filter_counts(condition: str, expected: bool) -> No
     assert plan.verdict.is_small is expected
 
 
+def test_grouping_by_a_sort_key_is_small_for_fewer_rows() -> None:
+    key = "icu_sort_key(replace({}, 'a', 'b'), 'und')"
+    grouped = f"SELECT min(s) FROM events GROUP BY kind, {key.format('s')}"
+    assert is_small(f"{grouped} ORDER BY {key.format('min(s)')} LIMIT 5", context_of())
+    assert not is_small(grouped, context_of(rows=SMALL_ROWS))
+    assert not is_small(f"{grouped} HAVING kind = 1", context_of())
+    assert not is_small(f"SELECT x FROM events WHERE {key.format('s')} = 'a'", context_of())
+
+
 def test_table_must_be_small_and_on_one_host() -> None:
     assert is_small(LOOKUP, context_of(rows=SMALL_ROWS))
     assert not is_small(LOOKUP, context_of(rows=SMALL_ROWS + 1))
