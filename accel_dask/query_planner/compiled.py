@@ -36,7 +36,14 @@ from accel_dask.query_planner.distribute.advice import Advice, advise
 from accel_dask.query_planner.distribute.limits import may_skip_parts
 from accel_dask.query_planner.distribute.split import Printer, RewriteRejected, distributable
 from accel_dask.query_planner.distribute.templates import Run
-from accel_dask.query_planner.filters import Arguments, Filter, conjunct_parameters, filter_of
+from accel_dask.query_planner.filters import (
+    Arguments,
+    Filter,
+    Sources,
+    filter_of,
+    filter_places,
+    hides_dataset,
+)
 from accel_dask.query_planner.physical import shard_ids
 from accel_dask.query_planner.plan import (
     Assignment,
@@ -84,9 +91,12 @@ def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
         QueryError: If the statement is invalid, is not allowed, or refers to an unknown table.
         NotResident: If one of its datasets has no epoch that is ready.
     """
+    is_hidden = statement.satisfies(hides_dataset, context.tenant, context.quota)
     names = bound_statement(statement, context, stored_times)
     found = with_statistics(names, context)
     query = _compiled(names, context, found and (_compiled(found[0], context), found[1]))
+    if is_hidden:
+        query.filter_places = frozenset()
     if names.parsed.times:
         query.stored_times = stored_times(resolve(names.parsed, context.tenant, context.routing))
     return query
@@ -190,9 +200,10 @@ class CompiledQuery:
         return found and found._replace(is_cheap=self.estimator.needs_no_optimizer)
 
     @cached_property
-    def conjunct_parameters(self) -> frozenset[int | None]:
-        """The parameters whose place a filter can take."""
-        return frozenset(conjunct_parameters(self.names))
+    def filter_places(self) -> frozenset[tuple[int | None, Sources]]:
+        """The parameters whose place a filter can take, each with the sources of that filter."""
+        places = frozenset(filter_places(self.names))
+        return places & self._flat.filter_places if self._flat else places
 
     def routes(self, context: PlanContext) -> tuple[DatasetRoute, ...] | None:
         """Return the route of each table, or None if the statement must be compiled again.

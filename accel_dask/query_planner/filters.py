@@ -4,6 +4,9 @@ A dashboard sends each tile with many combinations of filters. If a filter is co
 statements with the same FROM clause, the costs of tiles and filters add instead of multiplying. In
 the tile, a parameter takes the place of the filters. In each run, they contribute their conditions
 to pruning, their columns to the choice of a rollup, and their SQL as the parameter's value.
+
+The filters can also be in a subquery or CTE, or read one. The tile and the filter are then compared
+after their subqueries have been pulled up. Both must have become a SELECT from the same tables.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.names import quoted
+from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import unix_columns
 from accel_dask.query_planner.prune.shards import Pruning
@@ -36,6 +39,9 @@ _MAX_CONJUNCTS: Final = 16
 _KINDS: Final = frozenset([Kind.BOOLEAN, Kind.INTEGER, Kind.DECIMAL, Kind.FLOAT, Kind.TEXT])
 """Dates and times are excluded, because rollup matching needs their conditions in the tile."""
 
+Sources = tuple[tuple[str, str], ...]
+"""The name and the alias of each table in a FROM clause."""
+
 
 class Filter(NamedTuple):
     """A compiled conjunct that can be added to any tile with the same FROM clause."""
@@ -45,25 +51,26 @@ class Filter(NamedTuple):
     columns: tuple[tuple[int, str], ...]
     """The index of the table and the name of each column that it reads."""
     names: Names
-    """The statement whose WHERE clause it is."""
+    """The statement that it was compiled in; see `Conjuncts.alone`."""
+    condition: exp.Expr
+    sources: Sources
     is_cheap: bool = False
     """See `Estimator.needs_no_optimizer`."""
 
     def is_period(self, routes: Sequence[DatasetRoute]) -> bool:
         """Return whether it is a range of Unix times, which belongs to the tile; see `_KINDS`."""
         is_unix = any(name in routes[table].derive(unix_columns) for table, name in self.columns)
-        condition = self.names.parsed.tree.args["where"].this.unnest()
-        return is_unix and not isinstance(condition, exp.EQ | exp.In)
+        return is_unix and not isinstance(self.condition.unnest(), exp.EQ | exp.In)
 
     def moved(self, places: Mapping[tuple[int, str], tuple[int, str]], target: Names) -> Filter:
         """Return the filter for the statement `target`, which has the columns at other `places`."""
-        where, tables = self.names.parsed.tree.args["where"], target.parsed.tables
+        condition, tables = self.condition, target.parsed.tables
         columns, edits = tuple(map(places.__getitem__, self.columns)), []
-        for node, (table, name) in zip(where.find_all(exp.Column), columns, strict=True):
+        for node, (table, name) in zip(condition.find_all(exp.Column), columns, strict=True):
             start, end = required_span(node)
             sql = f"{quoted(tables[table].node.alias_or_name)}.{quoted(name)}"
             edits.append(Edit(start=start, end=end, replacement=sql))
-        text = SplicedText(self.names.parsed, edits).cut(*required_span(where.this))
+        text = SplicedText(self.names.parsed, edits).cut(*required_span(condition))
         return self._replace(sql=SqlTemplate.parse(text), columns=columns)
 
 
@@ -150,28 +157,47 @@ def split(conjuncts: Conjuncts, is_filter: Callable[[Part], bool]) -> Split | No
 
 
 def filter_of(names: Names, pruning: Pruning) -> Filter | None:
-    """Return the WHERE clause of a statement as a filter, or None if it is not simple enough."""
+    """Return the filter in a result of `Conjuncts.alone`, or None if it is not simple enough."""
     parsed, select = names.parsed, names.parsed.tree
-    if not all(map(is_simple_in_filter, parsed.nodes)) or parsed.edits or parsed.marks:
-        return None
     if not isinstance(select, exp.Select) or (where := select.args.get("where")) is None:
         return None
+    both, others = where.this, [*select.expressions]
+    while isinstance(both, exp.And) and isinstance(both.this, exp.Paren):
+        others.append(both.this)  # This is the condition of a subquery, which the tile has too.
+        both = both.expression.unnest()
+    # An OR would bind less tightly than the tile's AND.
+    if not isinstance(both, exp.And) or not isinstance(both.this, exp.Boolean):
+        return None
+    condition, skipped = both.expression, {id(node) for one in others for node in one.walk()}
+    is_simple = all(is_simple_in_filter(node) or id(node) in skipped for node in parsed.nodes)
+    if not is_simple or parsed.edits or parsed.marks:
+        return None
     text, tables, columns = SplicedText(parsed, ()), list(names.scans.values()), []
-    for node in where.find_all(exp.Column):
+    for node in condition.find_all(exp.Column):
         found = _column_of(node, select, names)
         if found is None or node.db or Type.of(found[1].type).kind not in _KINDS:
             return None
         columns.append((tables.index(found[0]), found[1].name))
-    span = text.span(where.this)
-    if span is None or not columns or not SelectScope(select, names).is_plain:
-        return None
-    if isinstance(where.this, exp.Or):  # It would bind less tightly than the tile's AND.
+    span, sources = text.span(condition), _sources(select, names)
+    if span is None or not columns or not sources:
         return None
     if has_optional_filters(parsed):  # They are removed from the tile.
         return None
     if len({table for table, _ in columns}) > 1:  # The tile must have the conditions of its joins.
         return None
-    return Filter(SqlTemplate.parse(text.cut(*span)), pruning, tuple(columns), names)
+    sql = SqlTemplate.parse(text.cut(*span))
+    return Filter(sql, pruning, tuple(columns), names, condition, sources)
+
+
+def _sources(select: exp.Select, names: Names) -> Sources:
+    """Return the tables of `select`, or none unless they are exactly those of the statement."""
+    nodes, tables = [one.this for one in clauses_of(select, "from_", "joins")], names.parsed.tables
+    # A filter identifies a table by its index, and prunes only a CTE that is read once.
+    is_same = [*map(id, nodes)] == [id(one.node) for one in tables]
+    if not is_same or len(names.bindings.nodes) > len(tables):
+        return ()
+    found = tuple((folded(one.table), folded(one.node.alias_or_name)) for one in tables)
+    return found if SelectScope(select, names).is_plain else ()
 
 
 def _column_of(node: exp.Column, select: exp.Select, names: Names) -> tuple[Scan, Column] | None:
@@ -186,24 +212,29 @@ def _column_of(node: exp.Column, select: exp.Select, names: Names) -> tuple[Scan
 
 
 def conjunct_literals(parsed: ParsedQuery) -> frozenset[int]:
-    """Return the indexes of the literals that are whole conjuncts of the only SELECT's WHERE."""
-    where = None if parsed.find_all(exp.Select)[1:] else parsed.tree.args.get("where")
-    conjuncts = set(map(id, conjuncts_of(where.this) if where else ()))
+    """Return the indexes of the literals that are whole conjuncts of a WHERE clause."""
+    conjuncts = {
+        id(one) for where in parsed.find_all(exp.Where) for one in conjuncts_of(where.this)
+    }
     return frozenset(one.number for one in parsed.literals if id(one.node) in conjuncts)
 
 
-def conjunct_parameters(names: Names) -> Iterator[int | None]:
-    """Yield the number of each parameter that is a whole conjunct of the statement's WHERE.
+def hides_dataset(parsed: ParsedQuery) -> bool:
+    """Return whether a CTE has the name of a dataset, which a filter would read instead of it."""
+    ctes = {folded(cte.alias) for cte in parsed.find_all(exp.CTE)}
+    return any(folded(one.table) in ctes for one in parsed.tables)
+
+
+def filter_places(names: Names) -> Iterator[tuple[int | None, Sources]]:
+    """Yield the number of each parameter that a filter can replace, with that filter's sources.
 
     Yield nothing if a filter could mean something else in this statement than it does by itself.
     """
-    select = names.parsed.tree
-    owners = (table.node.parent_select for table in names.parsed.tables)
-    # A filter identifies a table by its index, which a subquery such as `(FROM t)` would shift.
-    if not isinstance(select, exp.Select) or any(owner is not select for owner in owners):
+    parsed = names.parsed
+    select = parsed.tables[0].node.parent_select if parsed.tables else None
+    if select is None or (where := select.args.get("where")) is None:
         return
     # A filter has replaced a word such as `user` with its value, but an alias takes precedence.
-    if SelectScope(select, names).aliases & SESSION_WORDS:
-        return
-    if (where := select.args.get("where")) is not None:
-        yield from map(parameter_of, conjuncts_of(where.this))
+    aliases = SelectScope(select, names).aliases if select is parsed.tree else parsed.identifiers
+    if SESSION_WORDS.isdisjoint(aliases) and (sources := _sources(select, names)):
+        yield from ((parameter_of(one), sources) for one in conjuncts_of(where.this))

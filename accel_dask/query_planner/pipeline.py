@@ -98,7 +98,8 @@ def divided(
         if query is None or query.filter is None:
             return False
         # A rollup is matched with these conditions, so they belong to the tile.
-        return not (query.filter.is_period(routes) or storable_parameters(query.names, routes))
+        storable = storable_parameters(query.names, routes).keys() & query.filter.sql.slots
+        return not (query.filter.is_period(routes) or storable)
 
     whole = statement.fingerprint
     parts = cache.get(Split, _inputs(context), whole)
@@ -138,9 +139,10 @@ def _in_parts(
     filters = []
     for place, part in parts.filters:
         alone, _, own = compiled_part(part)
-        if alone is None or alone.filter is None or place.literal not in tile.conjunct_parameters:
+        found = alone.filter if alone else None
+        if found is None or (place.literal, found.sources) not in tile.filter_places:
             return None
-        filters.append((place, alone.filter, own))
+        filters.append((place, found, own))
     return tile, routes, Arguments(statement.fingerprint.text, values, filters)
 
 

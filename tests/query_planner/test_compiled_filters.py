@@ -42,6 +42,35 @@ TILES = (
         "WHERE {} GROUP BY 1 ORDER BY 1"
     ),
 )
+GROUPED = "SELECT region, sum(price) AS total FROM sales WHERE {} GROUP BY 1"
+VIRTUAL = "SELECT sold, store, product, price, quantity + 1 AS quantity, note FROM sales"
+WRAPPED = (
+    "SELECT sum(price) AS total FROM (SELECT * FROM sales) AS virtual_table WHERE {}",
+    f"SELECT sum(price) AS total FROM ({VIRTUAL.replace(' + 1', '')} WHERE store > 0) v WHERE {{}}",
+    "WITH v AS (SELECT * FROM sales) SELECT sum(price) AS total FROM v WHERE {}",
+    f"SELECT * FROM ({GROUPED}) AS g WHERE total > 0 AND total IS NOT NULL ORDER BY 1 LIMIT 1001",
+    f"WITH g AS ({GROUPED}) SELECT * FROM g ORDER BY 1",
+)
+SWAPPED = "SELECT sold, id, region, note, price, store AS product, product AS store FROM"
+MISLEADING = (
+    f"SELECT sum(price) FROM ({SWAPPED} sales) AS sales WHERE {{}}",
+    f"SELECT id FROM ({SWAPPED} sales) AS sales WHERE {{}} ORDER BY 1 LIMIT 5",
+    f"SELECT sum(price) FROM ({VIRTUAL}) AS sales WHERE {{}}",
+    f"WITH sales AS ({SWAPPED} acme.sales) SELECT sum(price) FROM sales WHERE {{}}",
+    f"WITH sales AS ({SWAPPED} acme.sales) SELECT * FROM ({GROUPED}) ORDER BY 1",
+    f"WITH g AS ({GROUPED}) SELECT * FROM g a JOIN g b USING (region) ORDER BY 1",
+    f"SELECT sum(total) FROM ({GROUPED}) AS g",
+    f"SELECT g.* FROM (SELECT 'east' AS user, 1 AS total), LATERAL ({GROUPED}) g ORDER BY 1",
+    "SELECT sum(price) FROM (SELECT * FROM sales WHERE {}) AS other",
+    "SELECT sum(price) FROM (SELECT * FROM sales WHERE {}) AS sales, (SELECT 1 AS store) AS c",
+    "SELECT count(*) FROM products LEFT JOIN (SELECT * FROM sales WHERE {}) s USING (product)",
+    "SELECT count(*) FROM (SELECT * FROM sales ORDER BY id LIMIT 5000) AS sales WHERE {}",
+    "SELECT count(*) FROM (SELECT * FROM sales WHERE store = 2 OR store = 1) AS sales WHERE {}",
+    (
+        "SELECT category, sum(price) FROM (SELECT sales.*, category FROM sales JOIN products "
+        "ON sales.product = products.product) AS v WHERE {} GROUP BY 1 ORDER BY 1"
+    ),
+)
 FILTERS = ("region IN ('east', 'west')", "store = 1", "id BETWEEN 3000 AND 7000", "note <> 'x'")
 OTHERS = (
     "category = 'food'",
@@ -80,7 +109,7 @@ def planned(sql: str, context: PlanContext, cache: StatementCache | None) -> Que
         return f"{type(error).__name__}: {error}"
 
 
-@pytest.mark.parametrize("tile", TILES)
+@pytest.mark.parametrize("tile", [*TILES, *WRAPPED, *MISLEADING])
 def test_plan_equals_that_of_the_whole_statement(gateway: PlanningGateway, tile: str) -> None:
     rng, cache, context = random.Random(tile), StatementCache(), gateway.world.context
     for other in (*OTHERS, *FILTERS, *FILTERS):
@@ -88,6 +117,20 @@ def test_plan_equals_that_of_the_whole_statement(gateway: PlanningGateway, tile:
         rng.shuffle(conjuncts)
         sql = tile.format(rng.choice([" AND ", "\n  and "]).join(conjuncts))
         assert planned(sql, context, cache) == planned(sql, context, None), sql
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "(SELECT year(sold) AS y, product AS store FROM sales) AS sales WHERE y = 2024 AND",
+        f"({SWAPPED} sales WHERE product = 3 AND id > 9) AS sales WHERE",
+    ],
+)
+def test_filter_keeps_its_meaning_in_a_pulled_up_subquery(
+    gateway: PlanningGateway, source: str
+) -> None:
+    sql = f"SELECT count(*) FROM {source} store = 3"
+    assert gateway.world.run(gateway.plan(sql)).rows == gateway.world.expected(sql).rows
 
 
 def test_search_for_the_latest_rows_reads_the_columns_of_filters(gateway: PlanningGateway) -> None:
@@ -100,8 +143,9 @@ def test_search_for_the_latest_rows_reads_the_columns_of_filters(gateway: Planni
 
 
 @pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
+@pytest.mark.parametrize("aggregate", [TILES[0], *WRAPPED])
 def test_new_combination_of_known_filters_is_not_compiled(
-    dialect: str, monkeypatch: pytest.MonkeyPatch
+    aggregate: str, dialect: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     compiled = []
 
@@ -120,6 +164,7 @@ def test_new_combination_of_known_filters_is_not_compiled(
             return plan.datasets[0].rollup
 
         for one in filters:
+            rollup(aggregate, (one,))
             rollup(TILES[0], (one,))
         rollup(TILES[2], filters[:1])
         assert compiled
@@ -127,7 +172,7 @@ def test_new_combination_of_known_filters_is_not_compiled(
         for count in (1, 2, 3, 4):
             for chosen in combinations(filters, count):
                 expected = "by_store" if set(chosen) <= set(filters[:2]) else ""
-                assert rollup(TILES[0], chosen) == expected
+                assert rollup(aggregate, chosen) == expected
                 assert not rollup(TILES[2], chosen)
     assert not compiled
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from accel_dask.sql.lexer.fingerprint import Lexicon
 from accel_dask.sql.lexer.rules import NAME_CHARACTER, WHITESPACE
@@ -24,6 +24,16 @@ _OTHER_CLAUSES: Final = frozenset([
 _CONDITION_WORDS: Final = frozenset(["from", "where", "between", "and"])
 _CLOSERS: Final = {"(": ")", "[": "]", "{": "}", "case": "end"}
 _MAX_DEPTH: Final = 8
+
+
+class Head(NamedTuple):
+    """The offsets of the parts of a query that precede its WHERE clause."""
+
+    start: int
+    """The start of the query, which can have a WITH clause."""
+    select: int = -1
+    tables: int = -1
+    """The FROM keyword."""
 
 
 @dataclass(slots=True)
@@ -43,7 +53,10 @@ class Conditions:
     """The operands of each conjunction in parentheses, by the span of the parentheses."""
     froms: list[int] = field(default_factory=list)
     """The offset of each FROM clause."""
-    selects: int = 0
+    heads: dict[int, Head] = field(default_factory=dict)
+    """The query that each WHERE clause belongs to, by the offset of the clause's condition."""
+    clauses: list[int] = field(default_factory=list)
+    """The offset of each keyword such as GROUP, LIMIT or UNION."""
 
     def conjuncts(self, operands: Sequence[Span]) -> Iterator[Span]:
         """Yield `operands` without whitespace, and split those that are conjunctions themselves."""
@@ -63,6 +76,7 @@ class _Level:
     """Whether a query at this level can be divided."""
     allows_subqueries: bool
     """Whether a subquery at the current position can be divided."""
+    head: Head
     start: int | None = None
     """The offset of the current operand of AND or OR, or None outside of a condition."""
     operands: list[tuple[int, int]] = field(default_factory=list)
@@ -115,7 +129,7 @@ class ConditionScanner:
         code = "\0".join(key)
         result, end = Conditions(code), len(code.rstrip(f"{WHITESPACE};"))
         found, parameters = result.found, result.parameters
-        level = _Level("", is_eligible=True, allows_subqueries=True)
+        level = _Level("", is_eligible=True, allows_subqueries=True, head=Head(0))
         outer: list[_Level] = []
         for token in self._token.finditer(code, 0, end):
             word = token["token"].lower()
@@ -135,24 +149,32 @@ class ConditionScanner:
                 outer.append(level)
                 start = token.end() if word == "(" and level.start is not None else None
                 is_eligible = level.allows_subqueries
-                level = _Level(_CLOSERS[word], is_eligible, is_eligible, start)
+                level = _Level(_CLOSERS[word], is_eligible, is_eligible, Head(token.end()), start)
             elif word in _OTHER_CLAUSES:
                 found += level.end_condition(token.start("token"))
                 level.is_query, level.allows_subqueries = True, False
-                result.selects += word == "select"
+                if word == "select":
+                    level.head = Head(level.head.start, token.start("token"))
+                else:
+                    result.clauses.append(token.start("token"))
                 for one in outer:
                     one.last_subquery = token.start("token")
             elif word in _CONDITION_WORDS or word in self._disjunctions:
                 result.froms += [token.start("token")] * (word == "from" and level.is_query)
-                self._advance(level, word, token)
+                self._advance(level, word, token, result.heads)
         found += level.end_condition(end)
         return None if outer else result
 
-    def _advance(self, level: _Level, word: str, token: re.Match[str]) -> None:
+    def _advance(
+        self, level: _Level, word: str, token: re.Match[str], heads: dict[int, Head]
+    ) -> None:
         if word in ("from", "where") and level.is_query and level.is_eligible:
             level.allows_subqueries = True
             if word == "where":
                 level.start, level.last_subquery, level.has_or = token.end(), -1, False
+                heads[token.end()] = level.head
+            elif level.head.tables < 0:
+                level.head = level.head._replace(tables=token.start("token"))
         elif word == "between":
             level.betweens += 1
         elif word == "and" and level.betweens:

@@ -1,4 +1,4 @@
-"""Divides a simple SELECT at the ANDs of its WHERE clause; see `query_planner.filters`."""
+"""Divides a statement at the ANDs of one WHERE clause; see `query_planner.filters`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from accel_dask.sql.lexer.conditions import ConditionScanner, Span
+from accel_dask.sql.lexer.conditions import Conditions, ConditionScanner, Span
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.templates import SqlTemplate
 
@@ -37,25 +37,23 @@ class Part(NamedTuple):
 
 
 class Conjuncts:
-    """The conditions that AND combines in a statement's WHERE clause.
-
-    A statement has none unless it starts with SELECT and has no other SELECT.
-    """
+    """The conditions that AND combines in one WHERE clause of a statement; see `_clause`."""
 
     def __init__(self, statement: Fingerprint) -> None:
         self.statement: Final = statement
         self.spans: list[Span] = []
         """The offsets of each conjunct in `Conditions.code`."""
-        is_select = statement.literals and statement.text.lstrip()[:6].lower() == "select"
-        scanned = _SCANNER.scan(statement.key) if is_select else None
-        if scanned and scanned.selects == 1 and len(scanned.found) == 1 and scanned.froms:
-            operands, is_clause = scanned.found[0]
-            self._code, self._tables = scanned.code, (scanned.froms[0], operands[0][0])
-            if is_clause and scanned.froms[0] < operands[0][0]:
-                self.spans += scanned.conjuncts(operands)
+        is_query = statement.text.lstrip()[:6].lower().startswith(("select", "with"))
+        scanned = _SCANNER.scan(statement.key) if is_query and statement.literals else None
+        if scanned and (clause := _clause(scanned)):
+            self._where, self.spans = clause
+            self._code, self._head = scanned.code, scanned.heads[self._where]
 
     def alone(self, conjunct: int) -> Part | None:
-        """Return a SELECT with the statement's FROM clause and only one `conjunct`.
+        """Return `SELECT count(*) FROM ... WHERE true AND conjunct`, with its own FROM clause.
+
+        The aggregate makes the planner pull up the subqueries in FROM, as it does in a tile. The
+        `true` separates their conditions from the conjunct.
 
         Return None if the conjunct has no literal, as is usual for a join condition.
         """
@@ -67,7 +65,7 @@ class Conjuncts:
 
     def span_of(self, alone: Part) -> Span:
         """Return the offsets in the statement's text of the conjunct that `alone` was made from."""
-        _, (_, start, _), (end, _, _) = self.replacements(alone.selection)
+        *_, (_, start, _), (end, _, _) = self.replacements(alone.selection)
         return start, end
 
     def template(self, first: int, last: int) -> SqlTemplate:
@@ -94,8 +92,14 @@ class Conjuncts:
     def _replacements(self, selection: Selection) -> list[tuple[int, int, str]]:
         if not isinstance(selection, int):
             return [(self.spans[a][0], self.spans[b][1], _PLACEHOLDER) for a, b in selection]
-        (start, end), (tables, where) = self.spans[selection], self._tables
-        return [(0, tables, "SELECT true "), (where, start, " "), (end, len(self._code), "")]
+        (start, end), (query, select, tables) = self.spans[selection], self._head
+        has_ctes = self._code[query:select].strip()
+        return [
+            *([(0, query, "")] if has_ctes else ()),
+            (select if has_ctes else 0, tables, "SELECT count(*) "),
+            (self._where, start, " true AND "),
+            (end, len(self._code), ""),
+        ]
 
     def _before(self, offset: int) -> int:
         """Return the number of literals before an offset in the code."""
@@ -111,3 +115,24 @@ class Conjuncts:
             literals += [*range(self._before(position), self._before(start)), *[None] * is_literal]
             position = end
         return Part(tuple(code.split("\0")), tuple(literals), selection)
+
+
+def _clause(scanned: Conditions) -> tuple[int, list[Span]] | None:
+    """Return the offset and the conjuncts of the WHERE clause that is likely to have the filters.
+
+    That clause has several conjuncts, and filters rows that are neither grouped nor limited. Any
+    other such clause must be in one of its sources. This is only a guess, which saves the planner
+    from compiling parts that it could not combine.
+    """
+    chosen, first = None, len(scanned.code)
+    for operands, is_clause in scanned.found:  # A subquery precedes the query around it.
+        if not is_clause:
+            return None
+        where, spans = operands[0][0], [*scanned.conjuncts(operands)]
+        start, select, tables = scanned.heads[where]
+        is_of_rows = not any(start <= at < select or tables < at < where for at in scanned.clauses)
+        if spans[1:] and is_of_rows and 0 <= select < tables:
+            if first < start:
+                return None
+            chosen, first = (where, spans), min(first, where)
+    return chosen

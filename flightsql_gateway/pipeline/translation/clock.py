@@ -32,6 +32,7 @@ from accel_dask.sql.rewrites.clock import (
 from accel_dask.sql.rewrites.monotonic import ORDINARY_TIMES
 from accel_dask.sql.rewrites.pull_up import pulled_up
 from accel_dask.sql.rewrites.simplify import Simplification, may_simplify, simplification
+from accel_dask.sql.rewrites.time_ranges import compared_outputs
 from accel_dask.sql.tree import ParsedQuery, Values
 from accel_dask.sql.types import Type, without_enums
 from flightsql_gateway.pipeline.planning import Planner
@@ -225,7 +226,9 @@ class _Compiler(NamedTuple):
         simpler = simplification(
             parsed, len(values), routes, merge, has_definitions=query.is_rewritten
         )
-        conjuncts = conjunct_literals(parsed)
+        # Pulling up a subquery changes the meaning of the names in a filter.
+        may_merge = simpler and compared_outputs(parsed)
+        conjuncts = frozenset[int]() if may_merge else conjunct_literals(parsed)
         return _Compiled(template, tables, _types(routes), simpler, parsed.fixed, conjuncts)
 
     def _known(self, statement: Fingerprint) -> _Compiled | None:

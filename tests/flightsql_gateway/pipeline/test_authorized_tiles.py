@@ -108,6 +108,38 @@ def test_combined_rewrite_equals_the_whole_one(
     assert len(rewrites) - count > 150
 
 
+@pytest.mark.parametrize(
+    "tile",
+    [
+        "SELECT sum(price) FROM (SELECT * FROM {table}) s WHERE {where}",
+        "WITH s AS (SELECT * FROM {table}) SELECT sum(price) FROM s WHERE {where}",
+        "SELECT * FROM (SELECT store, sum(price) FROM {table} s WHERE {where} GROUP BY 1) g",
+    ],
+)
+def test_filters_of_a_nested_statement_give_the_plan_of_the_whole_one(
+    gateways: tuple[PlanningGateway, PlanningGateway], monkeypatch: pytest.MonkeyPatch, tile: str
+) -> None:
+    def planned(gateway: PlanningGateway, sql: str, user: Principal) -> tuple[str, bool]:
+        pipeline = gateway.app.pipeline
+        try:
+            with pipeline.prepared(request_of(sql, "duckdb", user), lambda: False) as query:
+                plan = pipeline.planner.plan(query)
+        except AccelError as error:
+            return repr(error), False
+        return plan.fragments[0].sql, bool(plan.filtered)
+
+    rng, cases = random.Random(tile), []
+    for user, table in USERS * 12:
+        where = " AND ".join([*rng.sample(FILTERS, 2), *rng.sample(OTHERS, rng.randint(0, 1))])
+        where = where.format(n=rng.randint(1, 2), day="2024-02-01")
+        cases.append((tile.format(table=table, where=where), user))
+    found = [planned(gateways[0], *case) for case in cases]
+    assert sum(is_divided for _, is_divided in found) > 20
+    monkeypatch.setattr("accel_dask.query_planner.pipeline.split", lambda *_: None)
+    for case, (sql, _) in zip(cases, found, strict=True):
+        assert planned(gateways[1], *case) == (sql, False), case
+
+
 def test_computed_constant_is_checked_at_its_new_position(
     gateways: tuple[PlanningGateway, PlanningGateway],
 ) -> None:
