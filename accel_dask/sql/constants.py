@@ -392,7 +392,11 @@ def operation_of(node: exp.Expr) -> _Operation | None:
 
 
 def _operation_with_word(node: exp.Expr, operands: Sequence[exp.Expr]) -> _Operation | None:
-    """Return how to compute a function that takes a unit, a time zone or a format."""
+    """Return how to compute a function that takes a unit, a time zone or another fixed word."""
+    if isinstance(node, exp.Replace) and len(operands) == 3 and all(map(_is_word, operands[1:])):
+        old, new = (one.name for one in operands[1:])
+        may_grow = not old or len(new) > len(old)
+        return None if may_grow else (partial(_replace, old, new), [node.this])
     function = _WITH_WORD.get(called(node) or node.key)
     if function is None or len(operands) != 2:
         return None
@@ -401,8 +405,11 @@ def _operation_with_word(node: exp.Expr, operands: Sequence[exp.Expr]) -> _Opera
     else:
         word, operand = operands[::-1] if function in {_strptime, _strftime} else operands
         word, operand = (operand, word) if isinstance(node, exp.AtTimeZone) else (word, operand)
-    is_word = isinstance(word, exp.Var) or (word.is_string and parameter_of(word) is None)
-    return (partial(function, word.name), [operand]) if is_word else None
+    return (partial(function, word.name), [operand]) if _is_word(word) else None
+
+
+def _is_word(node: exp.Expr) -> bool:
+    return isinstance(node, exp.Var) or (node.is_string and parameter_of(node) is None)
 
 
 def is_whole_string(interval: exp.Interval) -> bool:
@@ -687,6 +694,10 @@ def _unless_equal(value: Constant, other: Constant) -> Constant:
         _unknown()
     is_integer = value.kind == other.kind == "integer"
     return value if is_integer else _on_ascii(lambda text, _: text, value, other)
+
+
+def _replace(old: str, new: str, text: Constant) -> Constant:
+    return _on_ascii(lambda value: value.replace(old, new), text)
 
 
 def _left(text: Constant, length: Constant) -> Constant:

@@ -10,6 +10,12 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.sql.tree import IS_PLUS, called
 
+SEARCHES: Final = (
+    exp.Contains, exp.EndsWith, exp.RegexpFullMatch, exp.RegexpLike, exp.StartsWith,
+    exp.StrPosition,
+)  # fmt: skip
+"""The functions that search their first argument for their second one, as LIKE does."""
+
 
 def has_only(node: exp.Expr, *names: str) -> bool:
     """Return whether `node` has no sqlglot arguments other than `names`.

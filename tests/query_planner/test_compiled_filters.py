@@ -60,6 +60,7 @@ MISLEADING = (
     f"WITH sales AS ({SWAPPED} acme.sales) SELECT * FROM ({GROUPED}) ORDER BY 1",
     f"WITH g AS ({GROUPED}) SELECT * FROM g a JOIN g b USING (region) ORDER BY 1",
     f"SELECT sum(total) FROM ({GROUPED}) AS g",
+    "SELECT count(DISTINCT region) FROM (SELECT DISTINCT region FROM sales WHERE {}) AS g",
     f"SELECT g.* FROM (SELECT 'east' AS user, 1 AS total), LATERAL ({GROUPED}) g ORDER BY 1",
     "SELECT sum(price) FROM (SELECT * FROM sales WHERE {}) AS other",
     "SELECT sum(price) FROM (SELECT * FROM sales WHERE {}) AS sales, (SELECT 1 AS store) AS c",
@@ -122,7 +123,10 @@ def test_plan_equals_that_of_the_whole_statement(gateway: PlanningGateway, tile:
 @pytest.mark.parametrize(
     "source",
     [
-        "(SELECT year(sold) AS y, product AS store FROM sales) AS sales WHERE y = 2024 AND",
+        (
+            "(SELECT date_trunc('month', sold) AS m, product AS store FROM sales) AS sales "
+            "WHERE m >= DATE '2024-02-01' AND"
+        ),
         f"({SWAPPED} sales WHERE product = 3 AND id > 9) AS sales WHERE",
     ],
 )
@@ -131,6 +135,17 @@ def test_filter_keeps_its_meaning_in_a_pulled_up_subquery(
 ) -> None:
     sql = f"SELECT count(*) FROM {source} store = 3"
     assert gateway.world.run(gateway.plan(sql)).rows == gateway.world.expected(sql).rows
+
+
+def test_filter_keeps_its_table_in_the_flattened_form(gateway: PlanningGateway) -> None:
+    """Only that form reads a rollup, and it gives the table another alias."""
+    sql = (
+        "SELECT sum(total) FROM (SELECT id, sum(price) AS total FROM sales "
+        "WHERE sales.store = 1 AND sales.product = 3 GROUP BY id) AS g"
+    )
+    plan = gateway.plan(sql)
+    assert plan.datasets[0].rollup
+    assert gateway.world.run(plan).rows == gateway.world.expected(sql).rows
 
 
 def test_search_for_the_latest_rows_reads_the_columns_of_filters(gateway: PlanningGateway) -> None:
@@ -182,6 +197,11 @@ def test_new_combination_of_known_filters_is_not_compiled(
     "statement",
     [
         TILES[0].format("lower(note) = lower('NOTE {n}')"),
+        TILES[0].format("upper(note::text) LIKE upper('%te {n}%')"),
+        TILES[0].format("note ~ '^note ({n}|7)$'"),
+        TILES[0].format("strpos(note, 'e {n}') > 0"),
+        TILES[0].format("NOT starts_with(lower(note), lower('Note {n}'))"),
+        TILES[0].format("note = coalesce(nullif('note {n}', 'note 1'), note)"),
         TILES[0].format("note = nullif(trim(' note {n}'), '')"),
         TILES[0].format("note = 'note {n}'::VARCHAR(20)"),
         TILES[0].format("product = ANY (ARRAY[6, {n}])"),

@@ -49,7 +49,8 @@ RULES: Final = {
         round({n}) | CAST({n} AS DECIMAL(6, 2)) | epoch_us({i}) | ({n} / {n}) | floor({n})""",
     "s": """concat({s}, {n}) | ({s}||{d}) | strftime({t}, '%Y-%m-%d')
         strftime({t}, '%Y-%m-01 %H:00') | strftime({d}, '%b %Y') | CAST({d} AS VARCHAR)
-        lower({s}) | upper({s}) | left({s}, {n}) | nullif({s}, {s})""",
+        lower({s}) | upper({s}) | left({s}, {n}) | nullif({s}, {s})
+        replace({s}, 'a', 'B') | replace({s}, '', '') | replace({s}, '0', '')""",
     "d": """({d} + {n}) | ({n} + {d}) | ({d} - {n}) | CAST({t} AS DATE) | date({t}) | last_day({t})
         make_date({n}, {n}, {n}) | make_date(2024, 2, {n}) | date_add({d}, {n})
         CASE WHEN {b} THEN {d} END | coalesce(NULL, {d}, {d}) | '2024-01-31 10:00'::DATE""",

@@ -30,7 +30,12 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.arguments import Resolve, row_expression
-from accel_dask.query_planner.rollup.conditions import Condition, Constants, comparisons_of
+from accel_dask.query_planner.rollup.conditions import (
+    COMPARISONS,
+    Condition,
+    Constants,
+    comparisons_of,
+)
 from accel_dask.query_planner.rollup.polynomials import is_mixed
 from accel_dask.query_planner.rollup.stored import has_period, is_epoch, rollups_of
 from accel_dask.sql.bind.identity import notation, same_expression
@@ -159,7 +164,7 @@ class ComputedDimensions:
                     return
                 if (found := self._expression(node)) is None:
                     # A parameter is converted together with its comparison.
-                    if id(node.find_ancestor(exp.Predicate)) not in comparisons_of(node):
+                    if id(node.find_ancestor(*COMPARISONS)) not in comparisons_of(node):
                         return
                 elif found.operator != "COLUMN" and not self._may_read_alias(node):
                     yield node, span, found

@@ -24,7 +24,7 @@ from accel_dask.query_planner.prune.bounds import unix_columns
 from accel_dask.query_planner.rollup.arguments import Resolve, with_markers
 from accel_dask.sql.assumptions import Assumptions
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.nodes import own_nodes
+from accel_dask.sql.nodes import SEARCHES, own_nodes
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values, parameter_of
 from accel_dask.sql.types import Type
@@ -34,6 +34,8 @@ Constants = Mapping[int, str]
 
 _FEW_VALUES: Final = 1000
 """With so few values in a shard, such as ages or date keys, a column can be a dimension itself."""
+COMPARISONS: Final = (exp.Predicate, *SEARCHES)
+"""The nodes that are converted together with their parameters."""
 
 
 class Condition(NamedTuple):
@@ -84,7 +86,7 @@ class Condition(NamedTuple):
 def comparisons_of(node: exp.Expr) -> set[int]:
     """Return the ID of the nearest comparison around each parameter that is inside `node`."""
     parameters = (one for one in node.find_all(exp.Literal) if parameter_of(one) is not None)
-    return {*map(id, filter(None, (one.find_ancestor(exp.Predicate) for one in parameters)))}
+    return {*map(id, filter(None, (one.find_ancestor(*COMPARISONS) for one in parameters)))}
 
 
 def storable_parameters(names: Names, routes: Sequence[DatasetRoute]) -> dict[int, str]:
@@ -121,5 +123,5 @@ def _comparisons(names: Names) -> Iterator[exp.Expr]:
                     node.find_ancestor(exp.Not, exp.Select), exp.Not
                 ):
                     yield node
-            elif isinstance(node, exp.Predicate) and not node.find(exp.Query):
+            elif isinstance(node, COMPARISONS) and not node.find(exp.Query):
                 yield node

@@ -85,8 +85,8 @@ def rollups_of(route: DatasetRoute) -> Rollups:
     nodes = [node for one in files for _, node in one.table.computed]
     inputs = frozenset(column.value for node in nodes for column in node.columns)
     conditions: dict[str, frozenset[str]] = {}
-    for part in (part for node in nodes for part in node.walk() if part.type == BOOLEAN):
-        for column in part.columns:
+    for part in (part for node in nodes for part in node.walk()):
+        for column in part.columns if part.type == BOOLEAN or part.operator == "strpos" else ():
             conditions[column.value] = conditions.get(column.value, frozenset()) | {part.key}
     nodes += filter(None, (found.argument for one in files for found, _ in one.table.measures))
     strings = (one.value[1:-1] for node in nodes for one in node.walk() if one.operator == "STRING")

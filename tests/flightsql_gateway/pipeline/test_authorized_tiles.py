@@ -185,3 +185,12 @@ def test_filters_replace_only_the_filters_of_a_tile(
     found = [authorized(gateways[0], sql, user) for sql in statements]
     monkeypatch.setattr(AuthorizedTiles, "combined", lambda _: None)
     assert found == [authorized(gateways[1], sql, user) for sql in statements]
+
+
+def test_replacement_in_a_constant_is_checked_for_each_value(
+    gateways: tuple[PlanningGateway, PlanningGateway],
+) -> None:
+    """A string that grows could fail, so the arguments of `replace` must not be parameters."""
+    sql = "SELECT max(id) FROM sales WHERE note = replace('aa', 'a', '{}')"
+    found = [str(authorized(gateways[0], sql.format(new), USERS[0][0])) for new in ("b", "bbb")]
+    assert ["CASE WHEN" in one or "OFFSET 0" in one for one in found] == [False, True]

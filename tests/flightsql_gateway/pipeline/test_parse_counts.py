@@ -111,6 +111,28 @@ def test_statement_is_parsed_at_most_once(
         assert not parsed
 
 
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres", "mysql"])
+@pytest.mark.parametrize(
+    "tile",
+    [
+        TILE.replace("{table}", "(SELECT * FROM sales) AS v"),
+        "WITH v AS (SELECT * FROM sales) " + TILE.replace("{table}", "v"),
+        f"SELECT * FROM (WITH v AS (SELECT * FROM sales) {TILE.replace('{table}', 'v')}) AS g",
+        f"WITH g AS ({TILE.replace('{table}', 'sales')}) SELECT * FROM g",
+    ],
+)
+def test_parts_of_a_nested_statement_are_not_parsed(
+    parsed: list[str], dialect: str, tile: str
+) -> None:
+    with planning_gateway(1, ROLLUPS) as gateway:
+        for alias, condition in (("first_tile", "store = 1"), ("second_tile", "product = 1")):
+            parsed.clear()
+            conditions = f"sold >= current_date - INTERVAL '30' DAY AND {condition}"
+            assert gateway.plan(tile.format(alias=alias, conditions=conditions), dialect).filtered
+    assert [text for text in parsed if "sales" in text and "second_tile" not in text] == []
+    assert sum("second_tile" in text for text in parsed) == 1
+
+
 @pytest.mark.parametrize(
     "period",
     [

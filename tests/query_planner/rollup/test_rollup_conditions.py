@@ -36,7 +36,8 @@ TILE: Final = (
 )
 STORED: Final = (
     "r: date_trunc('day', ts), product, price > 0, price > -5.5, customer NOT IN (1, 2), "
-    "email NOT LIKE '%@test.com'; count(*), sum(price)"
+    "starts_with(email, 'v'), regexp_matches(email, 'org$'), strpos(email, '@x'), "
+    "strpos(email, '@t') > 0, email NOT LIKE '%@test.com'; count(*), sum(price)"
 )
 
 
@@ -61,6 +62,10 @@ def stored(request: pytest.FixtureRequest) -> Iterator[PlanningGateway]:
         ("price > {}", ["0 AND price > 0"], ["0 AND price > 7", "7 AND price > 0"]),
         ("customer NOT IN ({})", ["1, 2", "1,2"], ["1", "1, 2, 3"]),
         ("email NOT LIKE {}", ["'%@test.com'"], ["'%@TEST.com'", "'%@x.org'"]),
+        ("NOT starts_with(email, {})", ["'v'"], ["'u1'"]),
+        ("regexp_matches(email, {})", ["'org$'"], ["'com$'"]),
+        ("strpos(email, {}) > 5", ["'@x'"], ["'@'"]),
+        ("strpos(email, {}", ["'@t') > 0"], ["'@t') > 5", "'@') > 0"]),
         ("email NOT LIKE '%@test.com' AND price > {}", ["0"], ["100"]),
     ],
 )
@@ -158,6 +163,7 @@ def test_each_dialect_reads_the_conditions_that_it_requires(
         "lower(email) NOT LIKE '%@x.org'",
     ]
     if dialect != "mysql":
+        conditions += ["starts_with(email, 'u') AND strpos(email, '@x') > 0"]
         conditions += ["done - ts > INTERVAL '30 minutes'", "email IS DISTINCT FROM 'u3@test.com'"]
     rollups, plans = [], {sql: plain.plan(sql, dialect) for sql in map(TILE.format, conditions)}
     for number, plan in enumerate(plans.values()):

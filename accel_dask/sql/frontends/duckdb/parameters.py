@@ -38,7 +38,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
-from accel_dask.sql.nodes import GROUPING_SETS, has_only
+from accel_dask.sql.nodes import GROUPING_SETS, SEARCHES, has_only
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
@@ -275,10 +275,16 @@ def is_value(node: exp.Expr) -> bool:
 
     It can if it is an operand of a condition, as in `x > 5`, or part of a constant operand, as in
     `d > DATE '2024-01-01' + INTERVAL '3 days'`. The operand can also be a list of such constants,
-    or the sort key of one. The arguments of a function of a column cannot change, because a rollup
-    can store that function, and their values could affect validation. See also `can_be_any_time`.
+    or the sort key of one. The pattern of one of `SEARCHES` can change too. The arguments of other
+    functions of a column cannot, because a rollup can store such a function, and their values could
+    affect validation. See also `can_be_any_time`.
     """
     operand = _largest_constant(node)
+    if isinstance(operand.parent, SEARCHES) and operand.arg_key in {"expression", "substr"}:
+        return _is_in_condition(operand.parent, has_condition=True)
+    if isinstance(operand, exp.Nullif) and isinstance(operand.parent, exp.Coalesce):
+        # This is an optional filter, as in `x = coalesce(nullif('a', ''), x)`.
+        operand = operand.parent if operand.arg_key == "this" else operand
     if operand.index == 0 and operand.parent and called(operand.parent) == SORT_KEY:
         operand = operand.parent
     in_filter = not isinstance(node.find_ancestor(exp.Select, *_AFTER_GROUPING), _AFTER_GROUPING)
@@ -305,8 +311,8 @@ def is_compared_value(node: exp.Expr) -> bool:
     In arithmetic with a column, a literal and a parameter can have different types.
     """
     operand = _largest_constant(node)
-    is_compared = operand.arg_key != "field" and not isinstance(operand.parent, exp.Add | exp.Sub)
-    return is_compared and is_value(node)
+    is_combined = isinstance(operand.parent, exp.Add | exp.Sub | exp.Coalesce)
+    return operand.arg_key != "field" and not is_combined and is_value(node)
 
 
 def is_generator_value(node: exp.Expr) -> bool:
