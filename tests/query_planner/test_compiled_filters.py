@@ -124,7 +124,7 @@ def test_plan_equals_that_of_the_whole_statement(gateway: PlanningGateway, tile:
     "source",
     [
         (
-            "(SELECT date_trunc('month', sold) AS m, product AS store FROM sales) AS sales "
+            "(SELECT sold + 30 AS m, product AS store FROM sales) AS sales "
             "WHERE m >= DATE '2024-02-01' AND"
         ),
         f"({SWAPPED} sales WHERE product = 3 AND id > 9) AS sales WHERE",
@@ -197,7 +197,7 @@ def test_new_combination_of_known_filters_is_not_compiled(
     "statement",
     [
         TILES[0].format("lower(note) = lower('NOTE {n}')"),
-        TILES[0].format("upper(note::text) LIKE upper('%te {n}%')"),
+        TILES[0].format("upper(note::text) LIKE upper('%note {n}%')"),
         TILES[0].format("note ~ '^note ({n}|7)$'"),
         TILES[0].format("strpos(note, 'e {n}') > 0"),
         TILES[0].format("NOT starts_with(lower(note), lower('Note {n}'))"),
