@@ -24,6 +24,9 @@ _OTHER_CLAUSES: Final = frozenset([
 _CONDITION_WORDS: Final = frozenset(["from", "where", "between", "and"])
 _CLOSERS: Final = {"(": ")", "[": "]", "{": "}", "case": "end"}
 _MAX_DEPTH: Final = 8
+_MAX_TOKENS: Final = 8192
+_MAX_NESTING: Final = 100
+"""This limit and `_MAX_TOKENS` bound the time of a scan, which does not count as compilation."""
 
 
 class Head(NamedTuple):
@@ -125,13 +128,13 @@ class ConditionScanner:
         )
 
     def scan(self, key: Sequence[str]) -> Conditions | None:
-        """Return the conditions of a fingerprint's `key`, or None if its text is ambiguous."""
+        """Return the conditions of a fingerprint's `key`, or None if it is ambiguous or complex."""
         code = "\0".join(key)
         result, end = Conditions(code), len(code.rstrip(f"{WHITESPACE};"))
         found, parameters = result.found, result.parameters
         level = _Level("", is_eligible=True, allows_subqueries=True, head=Head(0))
         outer: list[_Level] = []
-        for token in self._token.finditer(code, 0, end):
+        for number, token in enumerate(self._token.finditer(code, 0, end)):
             word = token["token"].lower()
             if word == level.closer and outer:
                 operands, is_conjunction = level.operands, not (level.is_query or level.has_or)
@@ -139,7 +142,7 @@ class ConditionScanner:
                 if operands and is_conjunction and len(outer) <= _MAX_DEPTH:
                     result.groups[operands[0][0] - 1, token.end()] = operands
                 level = outer.pop()
-            elif word in _AMBIGUOUS:
+            elif word in _AMBIGUOUS or number > _MAX_TOKENS or len(outer) > _MAX_NESTING:
                 return None
             elif word == "?" or (word[:1] == "$" and word[1:].isdecimal() and len(word) < 7):
                 parameters[token.start("token")] = (

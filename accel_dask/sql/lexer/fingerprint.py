@@ -30,8 +30,11 @@ from accel_dask.sql.lexer.rules import (
     comment_end,
 )
 
-MAX_LENGTH: Final = 8 * 1024
-"""The maximum statement length, in characters. Longer statements are not scanned for literals."""
+MAX_BYTES: Final = 64 * 1024
+_MAX_COMMAS: Final = 10_000
+"""This limit and `MAX_BYTES` must not exceed the gate's, because a cache hit bypasses the gate."""
+_MAX_LITERALS: Final = 4096
+"""Each literal takes time in every run, and that time does not count as compilation."""
 
 _STARTS: Final = f"(?<!{NAME_CHARACTER})"
 _ENDS: Final = f"(?!{NAME_CHARACTER})"
@@ -89,6 +92,13 @@ class Fingerprint(NamedTuple):
         return any(map(" ".join(self.key[::2]).lower().__contains__, words))
 
 
+def is_scannable(sql: str) -> bool:
+    """Return whether `sql` is within the limits for a statement that is scanned for literals."""
+    if len(sql) < _MAX_COMMAS:
+        return True
+    return len(sql.encode(errors="replace")) <= MAX_BYTES and sql.count(",") < _MAX_COMMAS
+
+
 class Lexicon:
     """Finds the literals in the statements of one dialect."""
 
@@ -133,11 +143,11 @@ class Lexicon:
 
     def fingerprint(self, sql: str) -> Fingerprint:
         """Split `sql` into its literals and the SQL text around them, and remove its comments."""
-        if len(sql) <= MAX_LENGTH and "\0" not in sql:
+        if is_scannable(sql) and "\0" not in sql:
             found = self._split(sql)
             if found is None and (text := self._without_comments(sql)) is not None:
                 found = self._split(text)
-            if found is not None:
+            if found is not None and len(found.literals) <= _MAX_LITERALS:
                 return found
         return Fingerprint(sql, (sql,), (), ())
 

@@ -48,7 +48,7 @@ from accel_dask.sql.frontends.duckdb.parameters import (
     unshared,
 )
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
+from accel_dask.sql.lexer.fingerprint import is_scannable
 from accel_dask.sql.nodes import GROUPING_SETS, bare, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.monotonic import Inverter
@@ -58,8 +58,6 @@ from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of
 from accel_dask.sql.zone_rules import Zones
 
 _CALLED: Final = frozenset([*CLOCK_FUNCTIONS, *CLOCK_WORDS, "timezone"])
-_CONSTANT_LENGTH: Final = 60
-"""The maximum length of the constant that replaces a call."""
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
 """A time at which an expression is evaluated to find out whether it can be evaluated."""
 _SUBQUERY_PARTS: Final = (exp.Alias, exp.Select, exp.Subquery)
@@ -235,7 +233,7 @@ class _Compiler:
 
     def __init__(self, parsed: ParsedQuery, values: Values, has_definitions: bool) -> None:
         self._has_definitions = has_definitions
-        self._length = len(parsed.text)
+        self._is_short = is_scannable(parsed.text)
         self._parsed = parameterized(unshared(parsed))
         self._now, self._later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
         self.calls: Final = _calls(self._parsed)
@@ -246,7 +244,6 @@ class _Compiler:
         slots = {_span(comparison): slot for comparison, slot in periods}
         replaced = {id(node) for comparison, _ in periods for node in comparison.walk()}
         evaluators: dict[int, Evaluator | None] = {}
-        is_short = self._length + _CONSTANT_LENGTH * len(clock_calls) <= MAX_LENGTH
         is_reusable = bool(parsed.tables)  # Otherwise there is nothing to prune or cache.
         # The copies of a grouping key must all be replaced, or else none.
         converts_all = all(can_be_any_time(one) or one.find(exp.Column) for one in self.calls)
@@ -260,7 +257,7 @@ class _Compiler:
                 return ClockTemplate()
             slots[_span(node)] = _Slot(index, call.depth - node.depth, partial(_time, evaluate))
             is_steady = evaluate(self._now) == evaluate(self._later)
-            is_reusable &= is_steady or (is_short and can_be_any_time(node))
+            is_reusable &= is_steady or (self._is_short and can_be_any_time(node))
         edits = [
             Edit(start=start, end=end, replacement=marker(number))
             for number, (start, end) in enumerate(slots, len(self._now) - 1)

@@ -15,7 +15,6 @@ from accel_dask.access.claims import only_claims
 from accel_dask.errors import AccelError, QueryCancelled, QueryError, ResourceExhausted
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.sharing.tiles import Candidate
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.planning import Planner
@@ -30,6 +29,8 @@ log = logging.getLogger(__name__)
 
 TIME_SHARE: Final = 1 / 3
 """The share of its remaining time that a statement spends on a shared scan before it runs alone."""
+_MAX_SQL_LENGTH: Final = 8 * 1024
+"""A longer statement runs alone, because a shared scan has the expressions of many statements."""
 _MAX_ROWS: Final = 100_000
 _MAX_BYTES: Final = 4 * 1024 * 1024
 """The limits on the result of a shared scan. They bound the gateway's work for each tile."""
@@ -69,7 +70,7 @@ class SharedScans:
             AccelError: The errors of `admit` and `run_alone`, or a timeout or cancellation.
         """
         query, principal, candidate = running.query, running.query.principal, plan.candidate
-        if not isinstance(candidate, Candidate) or len(query.sql) > MAX_LENGTH:
+        if not isinstance(candidate, Candidate) or len(query.sql) > _MAX_SQL_LENGTH:
             admit()
             return run_alone()
         pages, rights = self.pages[plan.tenant], self._rights(running)

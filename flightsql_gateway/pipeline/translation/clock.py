@@ -22,7 +22,7 @@ from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import SECOND
 from accel_dask.sql.frontends.duckdb.statement import Statement
-from accel_dask.sql.lexer.fingerprint import Fingerprint
+from accel_dask.sql.lexer.fingerprint import MAX_BYTES, Fingerprint
 from accel_dask.sql.rewrites.clock import (
     ClockTemplate,
     clock_template,
@@ -152,7 +152,8 @@ def _filled(
     """Return the first alternative of `template` that can be filled, and its statement."""
     for one in template.alternatives():
         # If the translator or a batch has read the clock, the calls must agree with it at any cost.
-        if (one.is_reusable or query.now) and (sql := one.fill(values, now)):
+        sql = one.fill(values, now) if one.is_reusable or query.now else None
+        if sql and (query.now or len(sql.encode(errors="replace")) <= MAX_BYTES):
             return one, sql
     return template, None
 

@@ -12,7 +12,7 @@ import pyarrow as pa
 from accel_dask.errors import QueryError
 from accel_dask.sql.constants import datetime_of
 from accel_dask.sql.frontends.duckdb.statement import Statement
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH
+from accel_dask.sql.lexer.fingerprint import MAX_BYTES
 from accel_dask.sql.rewrites.bound_values import (
     ValueTemplate,
     literal_of,
@@ -33,18 +33,20 @@ _PLAIN_TYPES: Final = frozenset(
     )
 )  # fmt: skip
 """The types that the gateway decodes. A few bytes of another type can expand to any size."""
+_MAX_GROWTH: Final = 8 * 1024
+_MAX_BYTES: Final = MAX_BYTES // 2
+"""This limit and `_MAX_GROWTH` leave room for views and policies below the limit on SQL text."""
 
 
 def with_values(query: Query, planner: Planner, is_cancelled: Callable[[], bool]) -> Query:
     """Return `query` with literals in place of the parameters that its conditions compare.
 
-    A statement that would be too long to have a fingerprint is returned unchanged, because each of
-    its values would need a compilation.
+    The query is returned unchanged if the literals would make it too long.
 
     Raises:
         QueryCancelled, ResourceExhausted: If the statement cannot wait to be parsed.
     """
-    if len(query.sql) > MAX_LENGTH or query.catalog is not None:
+    if len(query.sql) > _MAX_BYTES or query.catalog is not None:
         return query
     row = pa.ipc.open_stream(query.parameters).read_next_batch()
     literals = [_literal(column[0]) for column in row.columns]
@@ -64,7 +66,7 @@ def with_values(query: Query, planner: Planner, is_cancelled: Callable[[], bool]
         return query
     replacements, bound = template.replacements(literals)
     sql = template.sql.fill([*fingerprint.literals, *replacements])
-    if len(sql) > MAX_LENGTH:
+    if len(sql) > len(query.sql) + _MAX_GROWTH or len(sql.encode(errors="replace")) > _MAX_BYTES:
         return query
     tree = partial(statement.parsed, tenant, planner.routing.current().quota_of(tenant))
     return query.with_statement(

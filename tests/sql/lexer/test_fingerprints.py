@@ -7,7 +7,8 @@ import re
 
 import pytest
 
-from accel_dask.sql.lexer.fingerprint import DUCKDB, MAX_LENGTH, MYSQL, POSTGRES, Lexicon
+from accel_dask.sql.lexer.conditions import ConditionScanner
+from accel_dask.sql.lexer.fingerprint import DUCKDB, MAX_BYTES, MYSQL, POSTGRES, Lexicon
 from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.templates import SqlTemplate, marker
 
@@ -36,7 +37,8 @@ def test_literals_are_found(lexicon: Lexicon, sql: str, values: list[object]) ->
         (DUCKDB, "1 /*+ hint */"),
         (DUCKDB, "1 //* a */ 2"),
         (DUCKDB, "1, '\0'"),
-        (DUCKDB, "1" + " " * MAX_LENGTH),
+        (DUCKDB, "1" + " " * MAX_BYTES),
+        (DUCKDB, "1" + "+1" * 5000),
         (POSTGRES, r"1, €e'\', '2'"),
         (MYSQL, "1 /*!50000 , 2 */"),
         (MYSQL, "1 # 2"),
@@ -72,6 +74,14 @@ def test_key_ignores_comments_and_values_but_not_types() -> None:
     key = DUCKDB.fingerprint("a = 1 AND b IN ('x')").key
     assert DUCKDB.fingerprint("/* c */ a = 22 -- d\n AND b IN ('y', '') --").key == key
     assert DUCKDB.fingerprint("a = '1' AND b IN ('x')").key != key
+
+
+@pytest.mark.parametrize(
+    "condition", ["(SELECT " * 500 + ")" * 500, "a AND " * 9000 + "a"], ids=len
+)
+def test_complex_statement_is_not_divided(condition: str) -> None:
+    key = DUCKDB.fingerprint(f"SELECT 1 FROM t WHERE {condition}").key
+    assert ConditionScanner(DUCKDB, ["or"]).scan(key) is None
 
 
 def test_escaped_marker_is_not_a_slot() -> None:

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from accel_dask.sql.lexer.conditions import ConditionScanner
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint, Lexicon
+from accel_dask.sql.lexer.fingerprint import Fingerprint, Lexicon, is_scannable
 
 MARKER: Final = "\1"
 """Starts the quoted name that replaces a condition. The condition's index follows."""
@@ -82,7 +82,7 @@ class Divider:
 
     def layout(self, query: Fingerprint) -> Layout | None:
         """Return the layout of `query`, or None if no predicate or time can be separated."""
-        if len(query.text) > MAX_LENGTH or "\0" in query.text:
+        if not is_scannable(query.text) or "\0" in query.text:
             return None
         scanned = self._scanner.scan(query.key)
         if scanned is None or MARKER in scanned.code:

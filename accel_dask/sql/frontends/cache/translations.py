@@ -29,7 +29,7 @@ from accel_dask.sql.compose import Deferred, Sql, excerpt, joined
 from accel_dask.sql.frontends.cache.layouts import Divider, Layout, Part, is_time, undivided
 from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
 from accel_dask.sql.frontends.constructs import Volatile, contains
-from accel_dask.sql.lexer.fingerprint import MAX_LENGTH, Fingerprint, Lexicon, LiteralValue
+from accel_dask.sql.lexer.fingerprint import MAX_BYTES, Fingerprint, Lexicon, LiteralValue
 from accel_dask.sql.templates import SqlTemplate, marker
 
 _C = TypeVar("_C")
@@ -221,7 +221,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             fingerprint = latest.fingerprint
         else:
             fingerprint = self._LEXICON.fingerprint(text)
-            if len(text) <= MAX_LENGTH:
+            if len(text) <= MAX_BYTES:
                 latest.text, latest.fingerprint = text, fingerprint
         return fingerprint
 
@@ -374,11 +374,11 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         """Return the same as `_translation`, if possible from a query with other times."""
         layout, literals, bound, context, options = request
         own = [literals[number] for number in layout.rest.literals]
-        distinct = [*dict.fromkeys(filter(is_time, own))]
+        distinct = {time: n for n, time in enumerate(dict.fromkeys(filter(is_time, own)))}
         if not distinct or layout.rest.parameters:
             return self._translation(request, is_locked)[1]
         # The rules compare expressions, so the same times must be equal.
-        places = [distinct.index(one) if is_time(one) else one for one in own]
+        places = [distinct.get(one, one) for one in own]
         key = self._LEXICON, _CompiledQuery, layout.rest.key, *places
         times = [*map(self._LEXICON.value, distinct)]
         tree, variants = self._cache.get(key) or (None, ())
