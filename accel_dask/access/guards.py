@@ -19,6 +19,7 @@ from sqlglot import exp
 
 from accel_dask.access.leakproof import Conditions
 from accel_dask.access.merging import Table
+from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.sql.calls import calls_and_columns, runs_subquery
 from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.nodes import clauses_of, conjuncts_of, opaque_part
@@ -47,7 +48,7 @@ def fits_guard(condition: exp.Expr, variable_lists: Container[int] = ()) -> bool
 
 def values_fit_guard(values: Iterable[str]) -> bool:
     """Return False if the SQL of a literal or of a claim might be a long list."""
-    return all(sql.count(",") < _MAX_LIST for sql in values)
+    return all(sql.count(",") - sql.count(SORT_KEY) < _MAX_LIST for sql in values)
 
 
 class Guard(NamedTuple):

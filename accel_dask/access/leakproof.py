@@ -37,7 +37,7 @@ from accel_dask.sql.constants import (
 )
 from accel_dask.sql.frontends.duckdb.parameters import is_value
 from accel_dask.sql.functions.table import EXTRACTIONS, FUNCTIONS, names_of
-from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
 from accel_dask.sql.nodes import aliased_as, conjuncts_of, flat, has_only
 from accel_dask.sql.rewrites.clock import is_clock_call
 from accel_dask.sql.rewrites.inlining import body_of
@@ -132,7 +132,8 @@ def literal_classes(form: Fingerprint) -> tuple[object, ...]:
     """
     classes: list[object] = []
     for kind, value in zip(form.types, DUCKDB.values(form), strict=True):
-        classify = _number_class if kind.startswith("number") else _string_class
+        is_number = kind.startswith("number") or kind == LiteralType.SIGNED_LIST
+        classify = _number_class if is_number else _string_class
         classes.append(
             classify(value) if isinstance(value, str) else frozenset(map(classify, value))
         )

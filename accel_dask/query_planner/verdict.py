@@ -23,7 +23,7 @@ from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.functions.records import Group
 from accel_dask.sql.functions.table import REPEATABLE, names_where
 from accel_dask.sql.nodes import GROUPING_SETS, clauses_of, count_of, own_nodes, unparenthesized
-from accel_dask.sql.tree import called
+from accel_dask.sql.tree import ITEM_TYPE, called
 from accel_dask.sql.types import Kind, Type
 
 _MAX_ROWS: Final = 10**15
@@ -158,12 +158,14 @@ class Estimator:
         if isinstance(use, _COMPARISONS):
             # An operand of another type would convert the column, and `x IN column` searches it.
             others = [unparenthesized(one) for one in use.iter_expressions() if one is not value]
-            are_strings = all(one.is_string or self._is_plain(one, kind) for one in others)
+            are_strings = all(self._is_plain(one, kind) for one in others)
             return are_strings and not (use.args.get("field") or kind.element or kind.fields)
         return isinstance(use, _FINAL_USES)
 
     def _is_plain(self, operand: exp.Expr, kind: Type) -> bool:
-        """Return whether `operand` is NULL, or a constant of the type `kind`."""
+        """Return whether `operand` is NULL, a plain string, or a constant of the type `kind`."""
+        if operand.is_string and not operand.meta_get(ITEM_TYPE):
+            return True
         is_constant = not operand.find(exp.Column) and self._names.type_of(operand) == kind
         return is_constant or isinstance(operand, exp.Null)
 

@@ -11,7 +11,7 @@ import calendar
 import math
 import operator
 import re
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from datetime import date, datetime, timedelta
 from decimal import ROUND_HALF_UP, Decimal
 from functools import partial
@@ -22,7 +22,8 @@ from msgspec import Struct
 from sqlglot import exp
 
 from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
-from accel_dask.sql.lexer.fingerprint import DUCKDB
+from accel_dask.sql.lexer.fingerprint import DUCKDB, LiteralType
+from accel_dask.sql.lexer.rules import WHITESPACE
 from accel_dask.sql.tree import IS_PLUS, WRITTEN, Values, called, parameter_of, span_of
 from accel_dask.sql.zone_rules import ZoneRules, Zones
 
@@ -31,6 +32,12 @@ TIMES: Final = frozenset([DATE, TIMESTAMP, TIMESTAMPTZ])
 _INTEGERS: Final = frozenset(["integer"])
 _NUMBERS: Final = _INTEGERS | {"decimal", "double"}
 _STRINGS: Final = frozenset(["string", "text"])
+_ITEM_KINDS: Final[dict[str, str]] = {
+    LiteralType.STRING_LIST: "string",
+    LiteralType.VARCHAR_LIST: "text",
+    LiteralType.UUID_LIST: "uuid",
+    LiteralType.SORT_KEY_LIST: "sort key",
+}
 CLOCK_KINDS: Final = {
     **dict.fromkeys(names_of("current_date"), DATE),
     **dict.fromkeys(["localtimestamp", "current_localtimestamp"], TIMESTAMP),
@@ -111,7 +118,8 @@ class Constant(Struct, frozen=True, order=True):
 
     `kind` is `integer`, `decimal`, `double`, `string` (an untyped literal), `text`, `boolean`,
     `date`, `timestamp`, `timestamptz`, `interval` or `null`. A `wide decimal` has a precision of
-    38. Times are in microseconds since 1970, and an interval is in microseconds plus `months`.
+    38. Times are in microseconds since 1970, and an interval is in microseconds plus `months`. An
+    item of an IN list can also be a `uuid`, or the `sort key` of the string `value`.
     """
 
     kind: str
@@ -310,21 +318,36 @@ def constant_of(node: exp.Expr, values: Values = ()) -> Constant | None:
 
 def list_evaluator(items: Sequence[exp.Expr]) -> Callable[[Values], list[Constant | None]]:
     """Compile the items of an IN list, in which one parameter can stand for many items."""
-    parts = [(parameter_of(item), item.is_string, evaluator(item)) for item in items]
+    parts = [(parameter_of(item), evaluator(item)) for item in items]
 
     def evaluate(values: Values) -> list[Constant | None]:
         found: list[Constant | None] = []
-        for number, is_string, compute in parts:
+        for number, compute in parts:
             if number is None:
                 found.append(compute(values))
                 continue
             try:
-                found += map(_string if is_string else _numeral, DUCKDB.items(values[number]))
+                found += _items(values[number])
             except _UNKNOWN:
                 found.append(None)
         return found
 
     return evaluate
+
+
+def _items(sql: str) -> Iterable[Constant]:
+    """Evaluate a literal, or a list that a fingerprint treats as one."""
+    kind, texts = DUCKDB.list_type(sql), DUCKDB.items(sql)
+    match kind:
+        case LiteralType.NUMBER_LIST:
+            return map(_numeral, texts)
+        case LiteralType.SIGNED_LIST:
+            return (_parsed(_string(item.strip(f"(){WHITESPACE}"))) for item in sql.split(","))
+        case LiteralType.DATE_LIST | LiteralType.TIMESTAMP_LIST:
+            time = DATE if kind == LiteralType.DATE_LIST else TIMESTAMP
+            return (_as_time(time, _string(text)) for text in texts)
+        case _:
+            return map(partial(Constant, _ITEM_KINDS.get(kind) or _unknown()), texts)
 
 
 def operands_of(node: exp.Expr) -> Sequence[exp.Expr] | None:
@@ -962,7 +985,7 @@ def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Ran
             return _plain(constants, {"string", "text"})
         if kind == "uuid":
             are_plain = all(_UUID.fullmatch(str(one.value)) for one in constants)
-            return _plain(constants, {"string", "text"}) if are_plain else None
+            return _plain(constants, {"string", "text", "uuid"}) if are_plain else None
         return _instants(kind, constants)
     except (ValueError, OverflowError):
         return None

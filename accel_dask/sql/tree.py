@@ -33,6 +33,8 @@ WRITTEN: Final = "written"
 
 sqlglot turns `INTERVAL '3 days'` into `INTERVAL '3' DAYS`.
 """
+ITEM_TYPE: Final = "item_type"
+"""The `meta` key that stores the type of the items, for a parameter that is a list of casts."""
 SPELLING: Final = "spelling"
 """The `meta` key that stores the tokens that sqlglot drops, but that are part of a column's name.
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pyarrow as pa
 import pytest
 from planner_spread_world import ACME
-from planning_gateway import PlanningGateway, planning_gateway
+from planning_gateway import ADMIN, PlanningGateway, planning_gateway
 
-from accel_dask.errors import TextLimit
+from accel_dask.errors import TextLimit, UnsupportedQuery
 from accel_dask.model.access.roles import Grant, Role, TenantAccess
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner import pipeline
@@ -59,6 +59,94 @@ def test_long_statement_is_compiled_once(
         plan = gateway.plan(sql := f"{start} sold >= '2024-04-{day}'", dialect)
         assert gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
     assert not compilations
+
+
+DAYS = [f"2024-04-{day:02}" for day in (2, 18, 3, 10, 19)]
+SELLERS = [f"00000000-0000-0000-0000-00000000000{n}" for n in (1, 3, 7, 0, 8)]
+REGIONS = ["bx", "ex", "it''s, (x)", "cx", "zx"]
+LISTS = [
+    ("mysql", "region IN", "'{}'", REGIONS),
+    ("postgres", "seller IN", "'{}'", SELLERS),
+    ("postgres", "paid IN", "'{}'", DAYS),
+    *[(name, "sold IN", "DATE '{}'", DAYS) for name in ("duckdb", "postgres", "mysql")],
+    *[(name, "store IN", "{}", [-2, 1, -7, 0, 9]) for name in ("duckdb", "postgres", "mysql")],
+    ("duckdb", "store IN\n    ", "{}", [1, 2, 7, 0, 9]),
+    ("duckdb", "seller IN", "'{}'::uuid", SELLERS),
+    ("duckdb", "region IN", "cast('{}'  AS varchar)", REGIONS),
+    ("duckdb", "paid NOT IN", "timestamp\n'{}'", DAYS),
+]
+
+
+@pytest.mark.parametrize(("dialect", "test", "item", "values"), LISTS)
+@pytest.mark.parametrize("user", [ADMIN, VIEWER], ids=["admin", "viewer"])
+def test_list_of_any_length_is_compiled_once(
+    gateway: PlanningGateway,
+    compilations: list[None],
+    *,
+    user: Principal,
+    dialect: str,
+    test: str,
+    item: str,
+    values: list[object],
+) -> None:
+    for length in range(2, 6):
+        compilations.clear()
+        condition = f"{test} ({', '.join(map(item.format, values[:length]))})"
+        plan = gateway.plan(TOTAL + condition, dialect, user)
+        visible = f"{condition} AND {'store < 2' if user is VIEWER else 'true'}"
+        expected = gateway.world.plain.sql(TOTAL + visible).fetchall()
+        assert gateway.world.relation(plan).fetchall() == expected
+        if "seller" not in test:  # A UUID has no bounds, and its cast needs a guard.
+            stores = gateway.world.plain.sql(f"SELECT DISTINCT store FROM sales WHERE {visible}")
+            assert plan.datasets[0].shards == len(stores)
+        assert plan.datasets[0].rollup or ("seller" in test and user is VIEWER)
+    assert not compilations
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "SELECT sum(quantity) FILTER (WHERE sold IN ({0})) AS q FROM sales",
+        "SELECT sum(CASE WHEN sold NOT IN ({0}) THEN quantity END) AS q FROM sales",
+        "SELECT sold IN ({0}) AS k, count(*) AS n FROM sales GROUP BY sold IN ({1}) ORDER BY 1",
+    ],
+)
+def test_list_of_dates_outside_where_is_compiled_once(
+    gateway: PlanningGateway, compilations: list[None], template: str
+) -> None:
+    for length in range(1, 6):
+        compilations.clear()
+        spellings = (", ".join(map(x.format, DAYS[:length])) for x in ("DATE '{}'", "'{}'::DATE"))
+        plan = gateway.plan(sql := template.format(*spellings))
+        assert gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
+        assert plan.datasets[0].rollup
+    assert not compilations
+
+
+@pytest.mark.parametrize(
+    ("safe", "fallible"),
+    [
+        ("sold IN (DATE '2024-04-01')", "sold IN (DATE '2024-04-01', DATE '2024-02-31')"),
+        ("store IN (-1)", f"store IN (-1, -{10**40})"),
+    ],
+)
+def test_later_item_that_can_fail_needs_a_guard(
+    gateway: PlanningGateway, safe: str, fallible: str
+) -> None:
+    assert "CASE" not in gateway.plan(TOTAL + safe, user=VIEWER).sql
+    assert "CASE" in gateway.plan(TOTAL + fallible, user=VIEWER).sql
+
+
+def test_list_keeps_the_type_of_its_items(gateway: PlanningGateway) -> None:
+    """A list of dates converts a column of strings, which is not cheap."""
+    assert gateway.plan(TOTAL + "region IN ('2024-04-01')").verdict.is_small
+    assert not gateway.plan(TOTAL + "region IN (DATE '2024-04-01')").verdict.is_small
+
+
+def test_cached_list_does_not_bypass_the_gate(gateway: PlanningGateway) -> None:
+    gateway.plan(f"{TOTAL} seller IN ('{SELLERS[0]}'::UUID)")
+    with pytest.raises(UnsupportedQuery):
+        gateway.plan(f"{TOTAL} seller IN (UUID '{SELLERS[0]}')")
 
 
 def test_long_statement_is_pruned_by_the_clock_and_by_parameters(gateway: PlanningGateway) -> None:

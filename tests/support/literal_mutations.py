@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 import re
 
-from accel_dask.sql.lexer.fingerprint import MYSQL, Lexicon, LiteralType
+from accel_dask.model.sort_keys import COLLATOR, SORT_KEY
+from accel_dask.sql.lexer.fingerprint import CAST_LISTS, LISTS, MYSQL, Lexicon, LiteralType
 
 STRINGS = (
     "", "a", "it's", "'", "''", '"', 'a""b', "a' OR '1'='1", "-- x", "/* x", "*/", "a;b", "\\",
@@ -28,10 +29,9 @@ def mutated(rng: random.Random, lexicon: Lexicon, sql: str, share: float = 0.5) 
         list(zip(found.types, found.offsets, found.literals, strict=True))
     ):
         if rng.random() < share:
-            is_list = kind in (LiteralType.NUMBER_LIST, LiteralType.STRING_LIST)
-            items = [
-                _literal(rng, lexicon, old) for _ in range(rng.randint(1, 4 if is_list else 1))
-            ]
+            count = rng.randint(1, 4 if kind in LISTS else 1)
+            value = old[lexicon.first_value(old) :]
+            items = [_item(rng, kind).format(_literal(rng, lexicon, value)) for _ in range(count)]
             new = rng.choice([",", ", ", " ,\n  "]).join(items)
             sql = sql[:offset] + new + sql[offset + len(old) :]
     return sql
@@ -40,6 +40,15 @@ def mutated(rng: random.Random, lexicon: Lexicon, sql: str, share: float = 0.5) 
 def commented(rng: random.Random, sql: str) -> str:
     """Return `sql` with comments at both ends."""
     return f"{rng.choice(COMMENTS)} {sql}\n{rng.choice(COMMENTS)}"
+
+
+def _item(rng: random.Random, kind: str) -> str:
+    """Return the format of one item of a list."""
+    if kind == LiteralType.SIGNED_LIST:
+        return rng.choice(["{}", "-{}", "(-{})"])
+    if kind == LiteralType.SORT_KEY_LIST:
+        return f"{SORT_KEY}({{}}, '{COLLATOR}')"
+    return f"CAST({{}} AS {CAST_LISTS[kind]})" if kind in CAST_LISTS else "{}"
 
 
 def _literal(rng: random.Random, lexicon: Lexicon, old: str) -> str:

@@ -42,7 +42,7 @@ from accel_dask.sql.constants import (
 )
 from accel_dask.sql.folding import branches_of
 from accel_dask.sql.nodes import flat, has_only, names_in, unparenthesized
-from accel_dask.sql.tree import Values, called
+from accel_dask.sql.tree import Values, called, parameter_of
 
 OPERATORS: Final[dict[type[exp.Expr], str]] = {
     exp.EQ: "=",
@@ -94,7 +94,10 @@ def _collated_match(node: exp.Expr, resolve: Resolve) -> Condition:
         return OPAQUE
     has_keys, is_like = _is_sort_key(node.this), isinstance(node, exp.Like)
     operator = _MATCHES[type(node)]
-    if not others or any(_is_sort_key(other) != has_keys for other in others):
+    # A parameter that stands for a whole list includes the calls around its strings.
+    is_list = isinstance(node, exp.In) and len(others) == 1 and parameter_of(others[0]) is not None
+    kind = "sort key" if has_keys and is_list else "string"
+    if not others or (not is_list and any(_is_sort_key(other) != has_keys for other in others)):
         return OPAQUE
     if is_like if has_keys else operator != "=":
         return OPAQUE
@@ -103,7 +106,7 @@ def _collated_match(node: exp.Expr, resolve: Resolve) -> Condition:
 
     def predicate(values: Values) -> Predicate:
         constants = strings(values)
-        prefixes = [str(c.value)[:_MAX_PREFIX] for c in constants if c and c.kind == "string"]
+        prefixes = [str(c.value)[:_MAX_PREFIX] for c in constants if c and c.kind == kind]
         if not len(constants) == len(prefixes) <= _MAX_PREFIXES:
             return UNKNOWN
         starts = [leading_weights(_WILD.split(one)[0] if is_like else one) for one in prefixes]

@@ -90,7 +90,7 @@ from accel_dask.sql.nodes import (
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.rewrites.inlining import readers_of
-from accel_dask.sql.tree import Edit, called, parameter_of
+from accel_dask.sql.tree import Edit, called, parameter_of, span_of
 from accel_dask.sql.types import FLOATS, Kind
 
 _CLAUSES: Final = frozenset(
@@ -205,7 +205,8 @@ def _around_parameters(call: exp.Expr) -> Iterator[exp.Expr]:
             else literal.find_ancestor(exp.Predicate)
         )
         if typed and parameter_of(literal) is not None:
-            yield typed
+            # In `x NOT IN (...)`, only the NOT node has text of its own.
+            yield typed.parent if type(typed.parent) is exp.Not and not span_of(typed) else typed
 
 
 class RollupMatch:

@@ -19,7 +19,7 @@ from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, OutputColumn
 from accel_dask.sql.functions import results
 from accel_dask.sql.functions.table import AGGREGATES, CLOCK_WORDS, FUNCTIONS, SESSION_WORDS
-from accel_dask.sql.tree import IS_PLUS, called
+from accel_dask.sql.tree import IS_PLUS, ITEM_TYPE, called
 from accel_dask.sql.types import UNKNOWN, Kind, Type
 
 _WRAPPERS: Final = frozenset([
@@ -236,6 +236,8 @@ def declared_type(written: exp.Expr) -> Type:
 
 
 def _literal(node: exp.Literal) -> Type:
+    if name := node.meta_get(ITEM_TYPE):
+        return Type.of(name)
     if node.is_string:
         return Type(types.VARCHAR.name, Kind.TEXT, literal=node.name)
     found = types.number_type(node.name)

@@ -13,7 +13,7 @@ all literals of a statement that is too long, or that the dialect's parser might
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -34,12 +34,18 @@ MAX_BYTES: Final = 64 * 1024
 _MAX_COMMAS: Final = 10_000
 """This limit and `MAX_BYTES` must not exceed the gate's, because a cache hit bypasses the gate."""
 _MAX_LITERALS: Final = 4096
-"""Each literal takes time in every run, and that time does not count as compilation."""
+"""Each literal or comment takes time in every run, which does not count as compilation."""
 
 _STARTS: Final = f"(?<!{NAME_CHARACTER})"
 _ENDS: Final = f"(?!{NAME_CHARACTER})"
 _NUMBER: Final = rf"[0-9]++(?:\.[0-9]++)?+(?!\.){_ENDS}"
 _PARAMETER: Final = rf"{_STARTS}\$[0-9]++{_ENDS}"
+_SORT_KEY: Final = "icu_sort_key"
+_COLLATOR: Final = "und-u-ks-level1"
+"""This name and `_SORT_KEY` are those of `model.sort_keys`, which the lexer cannot import."""
+_GAP: Final = f"[{WHITESPACE}]*+"
+_MAX_GAP: Final = 40
+"""The most whitespace between IN and its list. A lookbehind must have a fixed length."""
 _ESCAPE: Final = re.compile(r"\\(.)|'(')")
 
 
@@ -52,14 +58,32 @@ class LiteralType(StrEnum):
     NUMBER_LIST = "number_list"
     """A whole IN list of numbers, which is treated as a single literal."""
     STRING_LIST = "string_list"
+    SIGNED_LIST = "signed_list"
+    """A list of numbers of which at least one is negative."""
+    SORT_KEY_LIST = "sort_key_list"
+    """A list of the sort keys of strings; see `model.sort_keys`."""
+    DATE_LIST = "date_list"
+    TIMESTAMP_LIST = "timestamp_list"
+    UUID_LIST = "uuid_list"
+    VARCHAR_LIST = "varchar_list"
 
 
-_LISTS: Final = frozenset([LiteralType.NUMBER_LIST, LiteralType.STRING_LIST])
+LISTS: Final = frozenset(LiteralType) - {LiteralType.NUMBER, LiteralType.STRING}
+CAST_LISTS: Final[Mapping[str, str]] = {
+    LiteralType.DATE_LIST: "DATE",
+    LiteralType.TIMESTAMP_LIST: "TIMESTAMP",
+    LiteralType.UUID_LIST: "UUID",
+    LiteralType.VARCHAR_LIST: "VARCHAR",
+}
+"""The lists in which each item is a string with a cast, and the type of that cast.
+
+TIMESTAMPTZ is missing, because the session's time zone can require a rewrite of each item.
+"""
 
 LiteralValue = str | tuple[str, ...]
 """The value of a literal: the digits of a number, or the contents of a string without quotes.
 
-The value of an IN list is a tuple of such values.
+The value of an IN list is a tuple of such values, without the signs, casts or calls around them.
 """
 
 
@@ -102,7 +126,15 @@ def is_scannable(sql: str) -> bool:
 class Lexicon:
     """Finds the literals in the statements of one dialect."""
 
-    def __init__(self, *, string: str, kept: str, comment: str, reserved: str) -> None:
+    def __init__(
+        self,
+        *,
+        string: str,
+        kept: str,
+        comment: str,
+        reserved: str,
+        items: Mapping[str, str] | None = None,
+    ) -> None:
         """Compile the rules.
 
         Args:
@@ -111,19 +143,22 @@ class Lexicon:
             comment: Matches a line comment, or the `/*` that starts a block comment.
             reserved: Lists the characters other than `'` and `"` that can start a quoted token or
                 a comment. If no rule matches at such a character, the statement is ambiguous.
+            items: Matches one item of each type of IN list, apart from plain numbers and strings.
         """
-        gap = f"[{WHITESPACE}]*+"
         plain = rf"""[^-0-9'"/({reserved}]*+"""
-        numbers, strings = (f"{one}(?:{gap},{gap}{one})*+(?={gap}\\))" for one in (_NUMBER, string))
-        after_in = r"(?:(?<=\b[iI][nN]\()|(?<=\b[iI][nN] \())"
+        items = {"number_list": _NUMBER, "string_list": string, **(items or {})}
+        lists = {kind: f"(?:{one})(?:{_GAP},{_GAP}(?:{one}))*+" for kind, one in items.items()}
+        any_list = rf"(?:{'|'.join(lists.values())})(?={_GAP}\))"
+        after_in = "|".join(rf"(?<=\b[iI][nN]\s{{{n}}}\()" for n in range(_MAX_GAP + 1))
         # One match covers all the text before a literal, so that Python code runs only once for
         # each literal. The common cases come first, and each starts with a character that `re` can
         # test quickly.
         skipped = (
             r'"[^"\\]*+"(?!")',
             r"[0-9](?<=[A-Za-z_$.].)[0-9]*+",
-            r"\((?![0-9'\s])",
-            rf"\((?!{after_in}{gap}(?:{numbers}|{strings}))",
+            r"\((?<![nN\s].)",
+            r"\((?<=[^nN\s] .)",
+            rf"\((?!(?>{after_in}){_GAP}{any_list})",
             r"-(?!-)",
             r"/(?!\*)",
             rf"(?:(?<={NAME_CHARACTER})|(?!{_NUMBER}))[0-9]++(?:[eE][-+][0-9]++)?",
@@ -134,9 +169,10 @@ class Lexicon:
         self.kept: Final = kept
         self._has_backslash_escapes: Final = "\\\\" in string
         self._item: Final = re.compile(f"{string}|{_NUMBER}")
+        self._lists: Final = [(kind, re.compile(one)) for kind, one in lists.items()]
         self._comment: Final = re.compile(comment)
         self._piece: Final = re.compile(
-            rf"(?P<code>{code}(?P<in>\({gap})?)(?:(?P<literal>(?(in)(?:{numbers}|{strings})"
+            rf"(?P<code>{code}(?P<in>\({_GAP})?)(?:(?P<literal>(?(in){any_list}"
             rf"|(?:{_NUMBER}|{_STARTS}{string})))|.*)",
             re.DOTALL,
         )
@@ -161,10 +197,10 @@ class Lexicon:
             if not literal:
                 key.append(code)
                 break
-            if literal[0] == "'":
-                key += code, "string_list" if is_list else "string"
+            if is_list:
+                key += code, self.list_type(literal)
             else:
-                key += code, "number_list" if is_list else "number"
+                key += code, "string" if literal[0] == "'" else "number"
             literals.append(literal)
             offsets.append(end)
             end += len(literal)
@@ -173,7 +209,7 @@ class Lexicon:
     def values(self, fingerprint: Fingerprint) -> list[LiteralValue]:
         """Return the value of each literal of `fingerprint`."""
         return [
-            self.items(literal) if kind in _LISTS else self.value(literal)
+            self.items(literal) if kind in LISTS else self.value(literal)
             for kind, literal in zip(fingerprint.key[1::2], fingerprint.literals, strict=True)
         ]
 
@@ -187,20 +223,34 @@ class Lexicon:
 
     def items(self, literal: str) -> tuple[str, ...]:
         """Return the value of each item in the IN list `literal`, with strings unquoted."""
-        return tuple(map(self.value, self._item.findall(literal)))
+        found = self._item.findall(literal)
+        # Each sort key has its collator as a second string.
+        return tuple(map(self.value, found[::2] if literal.startswith(_SORT_KEY) else found))
+
+    def list_type(self, literal: str) -> str:
+        """Return the `LiteralType` of an IN list with the items `literal`, or else ''."""
+        for kind, pattern in self._lists:
+            if pattern.fullmatch(literal):
+                return kind
+        return ""
+
+    def first_value(self, literal: str) -> int:
+        """Return the offset in `literal` of its first string or number."""
+        found = self._item.search(literal)
+        return found.start() if found else 0
 
     def _without_comments(self, sql: str) -> str | None:
         """Replace each comment in `sql`, including the surrounding whitespace, with one space.
 
-        No space is left at the start or end. Return None if a comment is not terminated or the text
-        is ambiguous.
+        No space is left at the start or end. Return None if a comment is not terminated, or if the
+        text is ambiguous or has too many comments.
         """
-        pieces, start, position = [], 0, 0
+        pieces, start, position = list[str](), 0, 0
         while position < len(sql) and (piece := self._piece.match(sql, position)):
             position = piece.end("literal" if piece["literal"] else "code")
             if piece["literal"] is None and position < len(sql):
                 comment = self._comment.match(sql, position)
-                if comment is None:
+                if comment is None or len(pieces) > _MAX_LITERALS:
                     return None
                 end = comment_end(sql, position) if comment[0] == "/*" else comment.end()
                 if end is None:
@@ -211,11 +261,23 @@ class Lexicon:
         return " ".join(filter(None, pieces))
 
 
+def _cast_to(name: str) -> str:
+    """Return a pattern for a string with a cast to `name`, in spellings that the gate accepts."""
+    kind, space = f"(?ai:{name})", f"[{WHITESPACE}]++"
+    casts = rf"(?ai:CAST)\({STRING}{space}(?ai:AS){space}{kind}\)|{STRING}::{kind}"
+    return f"{casts}|{kind}{space}{STRING}" if name in {"DATE", "TIMESTAMP"} else casts
+
+
 DUCKDB: Final = Lexicon(
     string=STRING,
     kept=f"{QUOTED_NAME}|{_PARAMETER}",
     comment=rf"{LINE_COMMENT}|(?<!/)/\*(?!\+)",
     reserved="`$#",
+    items={
+        LiteralType.SIGNED_LIST: rf"-?{_NUMBER}|\(-{_NUMBER}\)",
+        LiteralType.SORT_KEY_LIST: rf"{_SORT_KEY}\({STRING},{_GAP}'{_COLLATOR}'\)",
+        **{kind: _cast_to(name) for kind, name in CAST_LISTS.items()},
+    },
 )
 """The rules for DuckDB's SQL.
 

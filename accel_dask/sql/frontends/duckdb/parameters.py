@@ -8,7 +8,7 @@ literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is a parameter 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Hashable, Iterable, Sequence, Set
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
@@ -37,11 +37,12 @@ from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
-from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
+from accel_dask.sql.lexer.fingerprint import CAST_LISTS, DUCKDB, LISTS, Fingerprint
 from accel_dask.sql.nodes import GROUPING_SETS, SEARCHES, has_only
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
+    ITEM_TYPE,
     KEYWORD,
     SPAN,
     WRITTEN,
@@ -90,6 +91,8 @@ _TIME_CALLS: Final = frozenset(
     [*CLOCK_KINDS, "date", "epoch_ms", "make_date", "make_timestamp", "strptime", "to_timestamp"]
 )
 _AFTER_GROUPING: Final = (exp.Having, exp.Qualify)
+_MAX_TIMES_LENGTH: Final = 500
+"""Outside a condition, a longer list of times is no parameter, because rewrites can copy it."""
 
 
 def parse_fingerprint(
@@ -116,7 +119,7 @@ def parse_fingerprint(
     nodes = {span[0]: n for n in parsed.find_all(exp.Literal) if (span := span_of(n))}
     literals, fixed, times = [], [], []
     for number, offset in enumerate(own.offsets):
-        node = nodes.get(offset)
+        node = nodes.get(offset + DUCKDB.first_value(own.literals[number]))
         can_change = node is not None and is_value(node)
         if node and (not can_change or is_in_aggregate(node)) and _may_be_time(node):
             times.append(number)
@@ -140,7 +143,7 @@ def with_shared_times(parsed: ParsedQuery, values: Values, needed: Set[int]) -> 
     if not free:
         return replace(parsed, assumptions=assumptions)
     fixed = [number for number in parsed.times if number not in free]
-    strings = [number for number, node in free.items() if _is_read_as_time(node)]
+    strings = [number for number, node in free.items() if _is_read_as_time(_first_literal(node))]
     sharing = assumptions.assume(partial(_sharing, [*free], fixed, strings, needed))
     shared = dict(zip(free, sharing, strict=True))
     numbers = ((one, shared.get(one.number, one.number)) for one in parsed.literals)
@@ -156,11 +159,28 @@ def _sharing(
     values: Values,
 ) -> tuple[int | str, ...]:
     """Return for each `free` literal the index of the first equal one, or its SQL if it stays."""
-    kept = [n for n in strings if (at := _instant(values[n][1:-1])) is None or at in needed]
+    kept = [number for number in strings if _must_stay(values[number], needed)]
     if kept:  # The others can shift such a time.
         kept += {*free}.difference(strings)
-    first: dict[str, int | str] = {values[number]: values[number] for number in (*fixed, *kept)}
-    return tuple([first.setdefault(values[number], number) for number in free])
+    first: dict[Hashable, int | str] = {_meaning(values[n]): values[n] for n in (*fixed, *kept)}
+    return tuple([first.setdefault(_meaning(values[number]), number) for number in free])
+
+
+def _must_stay(sql: str, needed: Set[int]) -> bool:
+    """Return whether a time, or a list of times, cannot be a parameter."""
+    instants = {*map(_instant, DUCKDB.items(sql))}
+    return len(sql) > _MAX_TIMES_LENGTH or None in instants or not needed.isdisjoint(instants)
+
+
+def _meaning(sql: str) -> Hashable:
+    """Return a key that is equal for all spellings of a literal or a list."""
+    return DUCKDB.list_type(sql), DUCKDB.items(sql)
+
+
+def _first_literal(node: exp.Expr) -> exp.Expr:
+    """Return the literal in `node`, or in its first item if it is an IN list."""
+    node = node.expressions[0] if isinstance(node, exp.In) else node
+    return node.find(exp.Literal) or node
 
 
 def parameterized(parsed: ParsedQuery) -> ParsedQuery:
@@ -174,10 +194,9 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
     edits, removed, shifts = marker_edits(parsed.literals), set[int](), [0]
     for literal in parsed.literals:
         sql = marker(literal.number)
-        node, *others = literal.node.expressions or [literal.node]
-        if others:
-            removed.update(map(id, others))
-            literal.node.set("expressions", [node])
+        node = _first_literal(literal.node)
+        if node is not literal.node:
+            removed.update(_reduce_list(literal.node, parsed.text[literal.start : literal.end]))
         elif isinstance(interval := node.parent, exp.Interval):
             del node.meta[WRITTEN]
             if is_whole_string(interval):  # the units are part of the value
@@ -208,6 +227,18 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
         marks=tuple(map(moved, parsed.marks)),
         literals=(),
     ).owning_tree()
+
+
+def _reduce_list(test: exp.Expr, sql: str) -> list[int]:
+    """Replace the items `sql` of an IN node with one literal, and return the removed nodes' IDs."""
+    kept = _first_literal(test)
+    removed = [node for item in test.expressions for node in item.walk() if node is not kept]
+    for node in removed:
+        node.parent = None
+    test.set("expressions", [kept])
+    if name := CAST_LISTS.get(DUCKDB.list_type(sql)):
+        kept.meta[ITEM_TYPE] = name
+    return [*map(id, removed)]
 
 
 def marker_edits(literals: Iterable[LiteralParameter]) -> list[Edit]:
@@ -241,31 +272,34 @@ def rewritten(
     result = parse(sql, tenant, quota, has_markers=True).owning_tree()
     # Every marker is written as a string, also if it stands for a number.
     numbers = {n.this for n in parsed.find_all(exp.Literal) if not n.is_string}
+    lists = {n.this: name for n in parsed.find_all(exp.Literal) if (name := n.meta_get(ITEM_TYPE))}
     for node in result.find_all(exp.Literal):
         if parameter_of(node) is not None and node.this in numbers:
             node.set("is_string", False)
+        elif node.this in lists:
+            node.meta[ITEM_TYPE] = lists[node.this]
     return replace(result, fixed=parsed.fixed, times=parsed.times, assumptions=parsed.assumptions)
 
 
 def _located(fingerprint: Fingerprint, number: int, first: exp.Literal) -> LiteralParameter | None:
     """Locate `fingerprint.literals[number]` in the tree of the same text.
 
-    `first` is the literal's node. For an IN list, it is the node of the first element. Return None
+    `first` is the literal's node. For an IN list, it is the literal in the first item. Return None
     if the fingerprint, which is made without a parser, disagrees with the parser.
     """
     written = fingerprint.literals[number]
     node: exp.Literal | exp.In = first
-    nodes, values = [first], (DUCKDB.value(written),)
-    if fingerprint.types[number] in (LiteralType.NUMBER_LIST, LiteralType.STRING_LIST):
-        if not isinstance(first.parent, exp.In) or first.arg_key != "expressions":
+    items: Sequence[exp.Expr] = [first]
+    if fingerprint.key[2 * number + 1] in LISTS:
+        if (test := first.find_ancestor(exp.In)) is None or not test.expressions:
             return None
-        node, nodes = first.parent, first.parent.expressions
-    found = tuple(item.meta_get(WRITTEN, item.this) for item in nodes)
-    if found != (values if node is first else DUCKDB.items(written)):
-        return None
+        if test.this.is_string and first.parent is not test:  # It would look like `'a' IN ('b')`.
+            return None
+        node, items = test, test.expressions
+    found = tuple(one.meta_get(WRITTEN, one.this) for one in map(_first_literal, items))
     start = fingerprint.offsets[number]
-    end, last = start + len(written), span_of(nodes[-1])
-    if last is None or last[1] != end:
+    end, head, last = start + len(written), span_of(items[0]), span_of(items[-1])
+    if found != DUCKDB.items(written) or not (head and last and (head[0], last[1]) == (start, end)):
         return None
     return LiteralParameter(number=number, start=start, end=end, node=node)
 
