@@ -64,6 +64,8 @@ class RollupRequirement:
     """The cost of one rollup row without its bitmaps, relative to one row of the dataset."""
     bits_per_row: int = BITS_PER_ROW
     """The number of bits in its bitmaps that cost as much as one row of the dataset."""
+    monthly: frozenset[str] = frozenset()
+    """The columns with a period that can be truncated to months, if days would be too many."""
     unique_joins: frozenset[str] = frozenset()
     """The match flags of the joins that a rollup can replace only if their keys are unique."""
 

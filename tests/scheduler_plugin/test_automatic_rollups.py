@@ -709,6 +709,25 @@ def test_measure_reads_an_attribute_unless_that_is_impossible(problem: str) -> N
     assert {*rollup.measures} == {"count(*)", "sum(store)", *([] if problem else [measure])}
 
 
+@pytest.mark.parametrize(
+    ("others", "cpu_ms", "grains"),
+    [
+        ("country", 200, ["day"]),
+        ("product, country", 200, ["month"]),
+        ("product, country", 10, []),  # The partial months would take longer than such a scan.
+        ("customer", 200, []),
+    ],
+)
+def test_period_is_selected_by_months_if_days_are_too_many(
+    others: str, cpu_ms: int, grains: list[str]
+) -> None:
+    site, time = Site(), frozenset(["ts"])
+    tile = replace(requirement(f"{DAY}, {others}"), periods=time, monthly=time)
+    site.run([tile], steps=3, cpu_ms=cpu_ms)
+    found = [one.dimensions[0] for one in site.rollups]
+    assert found == [f"date_trunc('{grain}', ts)" for grain in grains]
+
+
 def local_sizes(version: str = "a") -> Sizes:
     own = DimensionTable(name=SALES.name, columns=COLUMNS, shards=(ShardId(version),))
     tables = DimensionTables(own=own)

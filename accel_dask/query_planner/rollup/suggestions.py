@@ -196,7 +196,8 @@ def _requirement(
     if bitmaps_in(requirement.measures):
         requirement = replace(requirement, bits_per_row=match.bits_per_row)
     periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
-    return replace(requirement, periods=periods, keys=match.keys, row_cost=match.row_cost)
+    requirement = replace(requirement, periods=periods, monthly=frozenset(match.monthly))
+    return replace(requirement, keys=match.keys, row_cost=match.row_cost)
 
 
 def _obstacle(error: Exception) -> NoMatch:
@@ -276,6 +277,7 @@ class _Requirements(RollupMatch):
         self._expressions: dict[str, Expression] = {}
         self._tests: list[tuple[exp.Column, Expression]] = []
         """Tests of a time, such as IS NULL. They use its buckets only if other uses do."""
+        self.monthly: list[str] = []
         self.periods: set[str] = set()
         """The time columns that the query compares with the start or the end of a period.
 
@@ -316,13 +318,19 @@ class _Requirements(RollupMatch):
                     "be a dimension",
                     "group and filter by an expression with few values, such as a CASE",
                 )
-        dimensions = {
-            Dimension(columns[name].name, _coarsest(uses.grains, columns[name].type))
-            for name, uses in self._uses.items()
-        }
+        dimensions = {self._dimension(columns[n], uses.grains) for n, uses in self._uses.items()}
         plain = {one.column for one in dimensions if not one.grain}
         dimensions.update(map(Dimension.of, independent(self._expressions, plain)))
         return frozenset(dimensions), frozenset(self.measures)
+
+    def _dimension(self, column: Column, grains: Set[str]) -> Dimension:
+        """Return the coarsest dimension for `column`, which can be truncated to `grains`."""
+        if column.name in self.periods:
+            # A time range reads up to two partial buckets from the dataset's rows, so small buckets
+            # are better unless they make the rollup too large.
+            self.monthly += [column.name] * ("month" in grains)
+            grains = {grain for grain in grains if serves(grain, "day")}
+        return Dimension(column.name, next((one for one in GRAINS[::-1] if one in grains), ""))
 
     @property
     def keys(self) -> frozenset[str]:
@@ -365,9 +373,6 @@ class _Requirements(RollupMatch):
         possible = _useful_grains(self._scan.route, fact.columns[own].name, fact.columns[own].type)
         grains = {grain for grain in possible if self.times.allows(column, grain)}
         if grains and self.times.is_compared(column):
-            # Any grain gives the right result. However, a time range reads up to two partly
-            # selected buckets from the dataset's rows, so the buckets must be small.
-            grains = {grain for grain in grains if serves(grain, "day")}
             self.periods.add(fact.columns[own].name)
         self._record_use(own, {"", *grains})
 
@@ -404,8 +409,3 @@ def _useful_grains(route: DatasetRoute, name: str, kind: str) -> tuple[str, ...]
         if 0 < values * len(route.shards) <= _FEW_INTEGERS:
             return ()
     return grains_of(kind)
-
-
-def _coarsest(grains: set[str], kind: str) -> str:
-    possible = [grain for grain in GRAINS if grain in grains and grain in grains_of(kind)]
-    return possible[-1] if possible else ""

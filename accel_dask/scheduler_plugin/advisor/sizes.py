@@ -131,10 +131,11 @@ class Sizes:
 
         The columns make a rollup hardly larger, and serve more queries. Likewise, store the exact
         times of an attribute that selects a period if they are few. Its edges would need the join.
+        Select a period by months if only that makes a rollup small enough.
         """
         dimensions = requirement.dimensions
-        periods = {*filter(attribute_of, requirement.periods)}
-        buckets = {one for one in dimensions - kept if one.grain and one.column in periods}
+        joined = {*filter(attribute_of, requirement.periods)}
+        buckets = {one for one in dimensions - kept if one.grain and one.column in joined}
         exact = with_inputs(dimensions, buckets)
         if buckets and self.fraction(exact) <= _MAX_EXACT_FRACTION:
             dimensions = exact
@@ -147,7 +148,17 @@ class Sizes:
                     for shard in self.profiles
                 ):
                     dimensions = dimensions - {one} | columns
-        return replace(requirement, dimensions=dimensions)
+        monthly, periods = requirement.monthly, requirement.periods
+        if monthly and not self._is_small(dimensions):
+            months = frozenset(
+                replace(one, grain="month") if one.column in monthly else one for one in dimensions
+            )
+            if self._is_small(months):
+                dimensions, periods = months, periods | monthly
+        return replace(requirement, dimensions=dimensions, periods=periods, monthly=frozenset())
+
+    def _is_small(self, dimensions: frozenset[Dimension]) -> bool:
+        return self.fraction(dimensions) <= MAX_ESTIMATED_FRACTION
 
     def with_best_counts(self, requirement: RollupRequirement) -> RollupRequirement:
         """Replace each bitmap with dimensions, unless it is the better way to count its values."""
@@ -157,7 +168,7 @@ class Sizes:
                 few = max(_FEW_VALUES, len(bitmap.values) / _SPARSE_BITS)
                 is_better = any(self._values(one, counted) > few for one in self.profiles)
             else:  # A dictionary is the last resort, because each publish invalidates it.
-                is_needed = self.fraction(plain.dimensions) > MAX_ESTIMATED_FRACTION
+                is_needed = not self._is_small(plain.dimensions)
                 is_better = is_needed and self.tables.own is not None
             requirement = requirement if is_better else plain
         return requirement

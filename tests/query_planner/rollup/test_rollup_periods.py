@@ -545,3 +545,4 @@ def test_period_requires_a_bucket(
     assert found.requirement.periods == {
         one.column for one in found.requirement.dimensions if one.grain
     }
+    assert len(found.requirement.monthly) == ("hour" not in key)
