@@ -674,7 +674,9 @@ def test_join_on_a_repeated_key_has_rollups_of_its_own(is_known: bool) -> None:
     (repeating,) = (one for one in site.rollups if NATION in one.dimensions)
     assert f"ALL {join}" in repeating.dimensions
     assert all(map(site.serving, tiles))
-    assert not covers(star_requirement(f"ALL {join}, channel"), tiles[1])
+    content = star_requirement(f"ALL {join}, {NATION}, channel")
+    assert not covers(content, tiles[1])
+    assert not covers(content, replace(tiles[0], unique_joins=frozenset([join])))
 
 
 @pytest.mark.parametrize("problem", ["semi join", "too many matches", "changes"])

@@ -43,6 +43,7 @@ from accel_dask.query_planner.rollup.semi_joins import semi_joins_of
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key
+from accel_dask.sql.calls import calls_in
 from accel_dask.sql.compose import Sql, concatenated, joined
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_unnamed_field
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
@@ -70,6 +71,7 @@ TableColumn = tuple[int, str]
 """The index of a table in its statement, and the name of one of its columns."""
 
 _FILTERS: Final = (exp.Join, exp.Where)
+_NOT_MOVABLE: Final = (exp.Dot, exp.Lambda, exp.Query, exp.Window)
 _JOIN_TYPES: Final = frozenset(
     [("", ""), ("", "INNER"), ("", "CROSS"), ("LEFT", ""), ("LEFT", "OUTER")]
 )
@@ -201,7 +203,7 @@ class Star:
         while True:
             used = {column for _, column in self._uses(found)}
             used.update(filtered, (j.foreign_key for t, j in self.joins.items() if t not in found))
-            tests = (self.joins[table].residual for table in found & self._semi_joins.keys())
+            tests = (self.joins[table].residual for table in found)
             used.update(filter(None, map(self._column, _columns_in(chain(*tests)))))
             stored = {self._origin(one) for one in used if one[0] in found}
             needed = {table for subquery, table in self._correlated if subquery not in found}
@@ -321,12 +323,22 @@ class Star:
     def _find_joins(self, equalities: Sequence[_Equality], routes: Sequence[DatasetRoute]) -> None:
         """Fill `joins`. Of several equalities with a table, use the one with the likeliest key."""
 
-        def rank(found: tuple[int, _Join]) -> tuple[float, int, str]:
-            route, flag = routes[found[0]], found[1].flag
+        def share(table: int, join: _Join) -> float:
+            route = routes[table]
             counts = zip(route.columns, route.distinct_values, strict=False)
-            values = sum(count for column, count in counts if column.name == flag.key)
-            rows = max([1, *(shard.rows or 0 for shard in route.shards)])
-            return -min(MIN_KEY_SHARE, values / rows), len(flag.path), str(flag) * (values > 0)
+            values = sum(count for column, count in counts if column.name == join.flag.key)
+            return min(MIN_KEY_SHARE, values / max([1, *(s.rows or 0 for s in route.shards)]))
+
+        def rank(found: tuple[int, _Join]) -> tuple[float, int, bool, str]:
+            known, flag = share(*found), found[1].flag
+            is_whole = Type.of(self._types[found[0], flag.key].type).is_whole
+            return -known, len(flag.path), bool(known and not is_whole), str(flag) if known else ""
+
+        def is_useful(table: int, join: _Join) -> bool:
+            # Two grouping keys must not become one; see `spellings`.
+            is_copy = self._has_sets and any(one.flag == join.flag for one in self.joins.values())
+            must_be_unique = table in self._semi_joins or join.residual
+            return not is_copy and not (must_be_unique and 0 < share(table, join) < MIN_KEY_SHARE)
 
         while found := [
             (key[0], join)
@@ -335,6 +347,7 @@ class Star:
             if foreign_key[0] in {self.fact, *self.joins} - self._semi_joins.keys()
             and key[0] not in {self.fact, *self.joins}
             and (join := self._join(foreign_key, key, one))
+            and is_useful(key[0], join)
         ]:
             self.joins.update([min(found, key=rank)])
 
@@ -359,7 +372,7 @@ class Star:
             is_valid = clause is (semi_join.test if semi_join else own)
             is_valid &= len(own.args.get("using") or ()) <= 1
             # The conditions move to other clauses, so each name in them must be qualified.
-            is_valid &= not any(one.find(exp.Query, exp.Dot, exp.Lambda) for one in others)
+            is_valid &= not any(one.find(*_NOT_MOVABLE) or calls_in(one) for one in others)
             is_valid &= all(
                 self._column(x) and not is_unnamed_field(x) for x in _columns_in(others)
             )
@@ -410,8 +423,12 @@ class Star:
         return Sql("CASE WHEN {} THEN {} END", joined(" AND ", self._tests(table, removed)), sql)
 
     def _tests(self, table: int, removed: Collection[int]) -> Iterator[str]:
-        """Yield the SQL of the conditions under which the stored row of `table` is a match."""
+        """Yield the SQL of the conditions under which the stored row of `table` is a match.
+
+        DuckDB must evaluate them in this order, because a condition can fail for a row of NULLs.
+        """
         for owner in self._restricted(table):
+            yield self._flag(owner)
             for condition in self.joins[owner].residual:
                 edits = [
                     replacing(node, self._value(column, removed, owner))
@@ -421,15 +438,21 @@ class Star:
                 text = SplicedText(self._names.parsed, numbered_marks(self._names.parsed))
                 yield Sql("({})", text.cut(*required_span(condition), edits))
 
-    def _is_matched(self, table: int, removed: Collection[int]) -> str:
-        """Return the SQL that replaces an inner join or a semi join with `table`."""
-        join, alias = self.joins[table], self._scans[self.fact].reference.node.alias_or_name
+    def _flag(self, table: int) -> str:
+        alias = self._scans[self.fact].reference.node.alias_or_name
+        return qualified(alias, str(self.joins[table].flag))
+
+    def _filter(self, table: int, removed: Collection[int]) -> str:
+        """Return the condition that replaces the join with `table`, or an empty string."""
+        join, semi_join = self.joins[table], self._semi_joins.get(table)
         tests = [*self._tests(join.foreign_key[0] if join.is_inner else table, removed)]
-        sql = joined(" AND ", [qualified(alias, str(join.flag)), *tests])
-        if (semi_join := self._semi_joins.get(table)) is None:
+        sql = joined(" AND ", tests if join.residual else [*tests, self._flag(table)])
+        if join.is_inner:
             return Sql("({})", sql) if tests else sql
+        if semi_join is None:  # DuckDB must reject an invalid condition, even if it has no effect.
+            return Sql("(true OR {})", sql) if join.residual else ""
         if tests and not semi_join.is_filter:
-            sql = Sql("coalesce({}, false)", sql)
+            sql = Sql("CASE WHEN {} THEN true ELSE false END", sql)
         return Sql("(NOT {})" if semi_join.is_negated else "({})", sql)
 
     def _edits(self, removed: Collection[int]) -> list[Edit]:
@@ -451,10 +474,9 @@ class Star:
         require(using == sum(join.condition is None for join in joins))
         keys, flags = {id(part) for one in joins for part in (one.condition, *one.residual)}, []
         for table, join in self.joins.items():
-            semi_join = self._semi_joins.get(table)
-            if table in removed and (join.is_inner or semi_join):
-                flag, old = self._is_matched(table, removed), join.condition
-                old = semi_join.test if semi_join else old
+            if table in removed and (flag := self._filter(table, removed)):
+                semi_join = self._semi_joins.get(table)
+                old = semi_join.test if semi_join else join.condition
                 if old is not None and not any(old is condition for condition in moved):
                     edits.append(replacing(old, flag))
                 else:

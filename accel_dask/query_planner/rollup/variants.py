@@ -136,13 +136,19 @@ class Variants(Generic[_Compiled]):
         if (known := self._removable.get(key)) is not None:
             return known
         found = []
-        for files in rollups.files:
-            is_stored = partial(_is_among, frozenset(files.table.inputs))
-            removed = star.removable(is_stored, filtered, with_nulls)
+        # The query might use an attribute in another way than the rollup's measures do.
+        attempts = {
+            (names, files.plain_dimensions): None
+            for files in rollups.files
+            for inputs in [frozenset(files.table.inputs)]
+            for names in (inputs, inputs.difference(files.table.measured_attributes))
+        }
+        for names, plain in attempts:
+            removed = star.removable(partial(_is_among, names), filtered, with_nulls)
             # Compiling a variant is expensive, so skip a rollup that lacks the key of another join.
             keys = (join.flag.foreign_key for t, join in star.joins.items() if t not in removed)
             direct = (key for key in keys if any(key == column.name for column in route.columns))
-            if removed and files.plain_dimensions.issuperset(direct):
+            if removed and plain.issuperset(direct):
                 found.append(removed)
         return self._removable.put(key, list(dict.fromkeys(found)))
 

@@ -124,8 +124,10 @@ def covers(content: RollupRequirement, requirement: RollupRequirement) -> bool:
 
     `content` lists the rollup's dimensions and measures.
     """
-    return requirement.measures <= content.measures and serves_all(
-        content.dimensions, requirement.dimensions
+    return (
+        requirement.measures <= content.measures
+        and serves_all(content.dimensions, requirement.dimensions)
+        and requirement.unique_joins.isdisjoint(repeating_joins(content.dimensions))
     )
 
 

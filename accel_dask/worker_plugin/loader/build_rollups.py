@@ -74,7 +74,8 @@ def _check_keys(
         if str(join) not in table.repeating:
             raise ValidationFailed(
                 f"{not_unique(join)}, so rollup {table.name} cannot store its attributes. Remove "
-                f"the duplicates, or add the dimension ALL {join}."
+                "the duplicates, or use the foreign key as a dimension instead. For queries with a "
+                f"JOIN on that key, you can also add the dimension ALL {join}."
             )
         repeating.append(not_unique(join))
     if repeating:

@@ -97,7 +97,11 @@ roles | sales | select a.region, b.region, count(*) from sales, stores a, stores
 daily, star | sales | select region, count(*) from sales join stores on store = id group by 1 union all select brand, count(*) from sales join products using (sku) group by 1
 daily | sales | select region, count(*) from sales left join stores on store = id and region = 'r0' group by 1
 daily | sales | select region, count(*) from stores right join sales on store = id and region = 'r0' group by 1
-daily | sales | select count(*) from sales left join stores on name = 1 and store = id where ts < '2024-01-03'
+daily | sales | select count(*) from sales left join stores on region > 'r0' and store = id where ts < '2024-01-03'
+star | sales | select brand, count(*) from sales f left join products p on p.sku = f.sku and concat(pack, '')::int > 0 group by 1
+star | sales | select count(*) from sales where sku not in (select sku from products where concat(pack, '')::int > 0)
+star | sales | select count(*) from sales f join products p on concat(pack, '')::int > 0 and p.sku = f.sku
+ | sales stores | select a.region, b.region, count(*) from sales left join stores a on a.id = store left join stores b on b.id = store group by rollup (a.region, b.region)
 star | sales | select brand, count(brand), max(price) from sales f left join products p on p.sku = f.sku and pack = channel where brand is distinct from 'b0' group by brand order by brand
 star | sales | select brand as pack, count(*) from sales f left join (from products where pack = 1) p on p.sku = f.sku group by 1
 snow | sales | select n.name, s.name, count(*) from sales left join stores s on store = id and s.name = 1 left join nations n on s.nation = n.nation group by 1, 2
@@ -366,6 +370,32 @@ def test_filter_on_a_conditional_left_join_sees_only_its_matches(world: SpreadWo
     for pack, brand in [(0, "is null"), (1, "is null"), (1, "= 'b0'"), (0, "= 'b0'")]:
         sql = f"select count(*) from sales f left join products p on p.sku = f.sku and pack = {pack} where channel = 1 and brand {brand}"
         assert check(world, plan_query(sql, world.context, cache)) == "star"
+
+
+@pytest.mark.parametrize("condition", ["region + 1 > 2", "max(region) > 'a'"])
+def test_invalid_condition_of_an_unused_join_is_reported(
+    plain: duckdb.DuckDBPyConnection, condition: str
+) -> None:
+    world = star_world(plain, 1, ROLLUPS[1])
+    sql = f"select count(*) from sales left join stores on store = id and {condition}"
+    with pytest.raises(duckdb.BinderException):
+        world.run(world.plan(sql))
+
+
+@pytest.mark.parametrize(
+    "rest",
+    ["left join stores on store = id and name = 1", "join stores on store = id where nation > 1"],
+)
+def test_join_remains_if_only_its_foreign_key_serves(
+    plain: duckdb.DuckDBPyConnection, rest: str
+) -> None:
+    world = star_world(
+        plain, 1, f'keyed: {PRODUCT}.pack, store, {STORE}.region; sum("{STORE}.nation")'
+    )
+    plan = world.plan(
+        f"select pack, region, count(*) from sales join products using (sku) {rest} group by all"
+    )
+    assert (check(world, plan), tables_read(plan)) == ("keyed", {"sales", "stores"})
 
 
 def test_not_in_keeps_its_subquery_once_the_key_has_nulls(world: SpreadWorld) -> None:
