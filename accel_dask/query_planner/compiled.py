@@ -196,7 +196,7 @@ class CompiledQuery:
     @cached_property
     def filter(self) -> Filter | None:
         """The WHERE clause as a filter for other statements, if it is simple enough."""
-        found = filter_of(self.names, self._pruning)
+        found = filter_of(self.names)
         return found and found._replace(is_cheap=self.estimator.needs_no_optimizer)
 
     @cached_property

@@ -156,7 +156,7 @@ def split(conjuncts: Conjuncts, is_filter: Callable[[Part], bool]) -> Split | No
     )
 
 
-def filter_of(names: Names, pruning: Pruning) -> Filter | None:
+def filter_of(names: Names) -> Filter | None:
     """Return the filter in a result of `Conjuncts.alone`, or None if it is not simple enough."""
     parsed, select = names.parsed, names.parsed.tree
     if not isinstance(select, exp.Select) or (where := select.args.get("where")) is None:
@@ -185,7 +185,9 @@ def filter_of(names: Names, pruning: Pruning) -> Filter | None:
         return None
     if len({table for table, _ in columns}) > 1:  # The tile must have the conditions of its joins.
         return None
-    sql = SqlTemplate.parse(text.cut(*span))
+    sql, own = SqlTemplate.parse(text.cut(*span)), {*map(id, condition.walk())}
+    filters = tuple(one for one in names.bindings.filters if id(one.expression) in own)
+    pruning = Pruning(names.bindings._replace(filters=filters), [x.node for x in parsed.tables])
     return Filter(sql, pruning, tuple(columns), names, condition, sources)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 from contextlib import nullcontext, suppress
-from functools import partial
 from typing import Final
 
 from accel_dask.errors import QueryError
@@ -132,17 +131,18 @@ def _in_parts(
     parts = divided(statement, context, cache, compile_lock)
     if parts is None or next(parts.runs) >= MAX_DIVIDED_RUNS:
         return None
-    compiled_part = partial(_compiled_part, statement, context, cache, compile_lock)
-    tile, routes, values = compiled_part(parts.tile)
-    if tile is None:
-        return None
     filters = []
     for place, part in parts.filters:
-        alone, _, own = compiled_part(part)
-        found = alone.filter if alone else None
-        if found is None or (place.literal, found.sources) not in tile.filter_places:
+        # Dividing has compiled the filters. If one is missing, a fixed literal in FROM has probably
+        # changed, and compiling the whole statement is cheaper than compiling all of them again.
+        own = part.of(statement.fingerprint)
+        alone, _ = _cached(own, context, cache) or (None, ())
+        if alone is None or alone.filter is None:
             return None
-        filters.append((place, found, own))
+        filters.append((place, alone.filter, alone.assumptions.with_derived(own.literals)))
+    tile, routes, values = _compiled_part(statement, context, cache, compile_lock, parts.tile)
+    if tile is None or any((p.literal, f.sources) not in tile.filter_places for p, f, _ in filters):
+        return None
     return tile, routes, Arguments(statement.fingerprint.text, values, filters)
 
 

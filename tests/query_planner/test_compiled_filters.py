@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from itertools import combinations
+from unittest.mock import patch
 
 import pytest
 from planning_gateway import PlanningGateway, planning_gateway
@@ -237,3 +239,15 @@ def test_frequent_combination_is_compiled_whole() -> None:
         plans = [plan_query(sql, context, cache) for _ in range(pipeline.MAX_DIVIDED_RUNS + 1)]
     assert plans[0] == plans[-1]
     assert (plans[-2].filtered, plans[-1].filtered) == ({(0, "store")}, set())
+
+
+def test_filters_do_not_repeat_the_work_of_their_subquery(gateway: PlanningGateway) -> None:
+    sql = "SELECT sum(x) FROM (SELECT *, price * {} AS x FROM sales WHERE id IN (1, 2)) AS v WHERE "
+    sql += " AND ".join(FILTERS)
+    cache, context = StatementCache(), gateway.world.context
+    parts = pipeline._in_parts(Statement(sql.format(2)), context, cache, nullcontext)
+    assert parts is not None
+    assert [len(one.pruning.conditions) for _, one, _ in parts[2].filters] == [1] * len(FILTERS)
+    with patch.object(pipeline, "compile_query", wraps=compile_query) as compiled:
+        plan_query(sql.format(3), context, cache)
+    assert compiled.call_count == 1

@@ -306,3 +306,12 @@ def test_random_queries_give_duckdbs_results(outliers: list[str], hosts: int, gr
             sql = f"SELECT {key} AS k, count(*) AS n FROM events WHERE {where} GROUP BY 1"
             served += bool(_checked(gateway, sql).datasets[0].rollup)
     assert served > ROUNDS // 10
+
+
+def test_deeply_nested_ranges_are_left_to_duckdb(gateway: PlanningGateway) -> None:
+    """Inverting them would take exponential time in each run."""
+    time = "s"
+    for level in range(16):
+        time = f"CASE WHEN {time} BETWEEN {level} AND {2 * 10**9 - level} THEN s ELSE s + 1 END"
+    sql = f"SELECT count(*) AS n FROM events WHERE to_timestamp({time}) > '2024-04-19'"
+    assert gateway.plan(sql).fragments[0].sql.count("CASE") == 16

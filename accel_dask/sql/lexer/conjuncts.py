@@ -13,6 +13,8 @@ from accel_dask.sql.templates import SqlTemplate
 Selection = int | tuple[tuple[int, int], ...]
 """The index of the only conjunct to keep, or the first and last index of each run to replace."""
 
+_MAX_SOURCE: Final = 4096
+"""The longest WITH and FROM clauses. Each filter is compiled together with them."""
 _PLACEHOLDER: Final = "1"
 """A condition that is always true. It is a literal, so that it becomes a parameter."""
 _SCANNER: Final = ConditionScanner(DUCKDB, ["or"])
@@ -46,8 +48,10 @@ class Conjuncts:
         is_query = statement.text.lstrip()[:6].lower().startswith(("select", "with"))
         scanned = _SCANNER.scan(statement.key) if is_query and statement.literals else None
         if scanned and (clause := _clause(scanned)):
-            self._where, self.spans = clause
+            self._where, spans = clause
             self._code, self._head = scanned.code, scanned.heads[self._where]
+            start, select, tables = self._head
+            self.spans = spans if select - start + self._where - tables <= _MAX_SOURCE else []
 
     def alone(self, conjunct: int) -> Part | None:
         """Return `SELECT count(*) FROM ... WHERE true AND conjunct`, with its own FROM clause.

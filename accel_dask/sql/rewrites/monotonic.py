@@ -72,6 +72,8 @@ _NUMBERS: Final = frozenset([INTEGER, EXACT, DOUBLE])
 _SIGNED: Final = frozenset([types.INTEGER, types.BIGINT])
 _MAX_DOUBLE_SECONDS: Final = 2**32
 """Up to this number of seconds, a double can tell two consecutive microseconds apart."""
+_MAX_COST: Final = 250
+"""The most `Step.cost` of a CASE."""
 _MAX_STEPS, _MAX_DAYS = 32, 100_000
 """This many shifts of less than this many days cannot overflow."""
 _MAX_FACTORS, _MAX_FACTOR = 3, 10**12
@@ -128,6 +130,8 @@ class Step(NamedTuple):
     """For a conversion of a Unix time, the inverse without any shift or time zone."""
     domain: Callable[[Values], Range] | None = None
     """The range of the column outside which the result is NULL. Only a last step can have one."""
+    cost: int = 1
+    """The number of simple inversions that `inverse` or `domain` can take in each run."""
 
 
 class Inverter:
@@ -265,6 +269,9 @@ class Inverter:
         steps = [step for path in paths for step in path]
         if len(paths) < len(operands) or any(step.is_decreasing for step in steps):
             return None
+        # Each limit of a range is inverted through all CASEs inside its operand.
+        if (cost := 2 * sum(step.cost for step in steps) + len(paths)) > _MAX_COST:
+            return None
         limits = [
             (is_lower, self._crossing(test, path, index, is_after))
             for test, path in zip(tests, paths[len(results) :], strict=True)
@@ -300,6 +307,7 @@ class Inverter:
             can_overflow=bool(unix) or any(step.can_overflow for step in steps),
             to_unix_time=partial(inverted, unix) if unix else None,
             domain=domain if not others or any(step.domain for step in steps) else None,
+            cost=cost,
         )
 
     def is_limit(self, node: exp.Expr) -> bool:
