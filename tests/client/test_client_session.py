@@ -235,6 +235,7 @@ def test_table_reports_why_the_first_publish_failed() -> None:
     try:
         made.start()
         made.tenant("acme")
+        made.wait_applied()
         with connect(made.url, user="acme", token="secret-of-acme") as session:
             with pytest.raises(UnknownTable, match="'orders'"):
                 session.table("orders")
