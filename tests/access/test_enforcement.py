@@ -335,7 +335,7 @@ def test_customers_share_one_rollup(site: AccessSite) -> None:
         (Grant(table="orders", columns=("paid", "price")), set()),
         (Grant(table="orders", masks=NO_EMAIL), set()),
         (OF_CUSTOMER, {"customer"}),
-        (OF_MEMBER, {"customer"}),
+        (OF_MEMBER, {"members[customer = customer]", "members[customer = customer].login"}),
         (Grant(table="priced", where="buyer = claim('customer')"), {"customer"}),
     ],
     ids=["full", "columns", "mask", "policy", "mapping", "view"],
