@@ -39,8 +39,8 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 log = logging.getLogger(__name__)
 
-_MAX_SQL_LENGTH: Final = 8 * 1024
-"""Longer statements are not analyzed, because a queued run keeps its statement in memory."""
+_MAX_SQL_LENGTH: Final = 16 * 1024
+"""The longest compiled statement to analyze in one step. Its IN lists count as one value."""
 
 CPU_SHARE: Final = 0.04
 """The analysis uses at most this fraction of one core, for all tenants together."""
@@ -191,7 +191,7 @@ class WorkloadSampler:
         """Record a query that executors have run to completion."""
         rollups = tuple((used.dataset_id, used.rollup) for used in plan.datasets if used.rollup)
         is_large = bool(rollups) or (plan.verdict.scan_rows or 0) >= MIN_ROWS
-        if is_large and plan.statement is not None and len(plan.sql) <= _MAX_SQL_LENGTH:
+        if is_large and plan.statement and len(plan.statement.parsed.text) <= _MAX_SQL_LENGTH:
             queries = self._tenants[plan.tenant]
             queue = queries.others if rollups else queries.scans
             epochs = tuple(map(_EPOCH, plan.datasets))

@@ -216,6 +216,13 @@ def test_long_requirement_is_reported_unless_one_measure_is_too_long() -> None:
     assert (len(found.requirement.measures), found.requirement.entries) == (26, 2)
 
 
+def test_statement_with_a_long_list_is_analyzed() -> None:
+    counter, stores = WorkloadSampler(cpu_time=float), ", ".join(map(str, range(5000)))
+    counter.ran(plan(f"SELECT sum(price) FROM sales WHERE store IN ({stores})"), 20)
+    (report,) = reported(counter)
+    assert [[*map(str, one.requirement.dimensions)] for one in report.counts] == [["store"]]
+
+
 def test_long_requirements_count_as_several_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flightsql_gateway.observability.workload.MAX_REPORTED", 5)
     counter = WorkloadSampler(cpu_time=float)
