@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from itertools import chain, takewhile
+from itertools import chain, islice, takewhile
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -46,6 +46,7 @@ from accel_dask.sql.bind.sources import Key
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.compose import Sql, concatenated, joined
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_unnamed_field
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.nodes import (
@@ -70,6 +71,8 @@ from accel_dask.sql.types import Type
 TableColumn = tuple[int, str]
 """The index of a table in its statement, and the name of one of its columns."""
 
+_MAX_EQUALITIES: Final = 48
+"""Further equalities count as ordinary conditions. Finding the joins takes quadratic time."""
 _FILTERS: Final = (exp.Join, exp.Where)
 _NOT_MOVABLE: Final = (exp.Dot, exp.Lambda, exp.Query, exp.Window)
 _JOIN_TYPES: Final = frozenset(
@@ -168,7 +171,8 @@ class Star:
         require(len(spellings) == len({column for column, _, _ in spellings}))
         self.joins: Final[dict[int, _Join]] = {}
         """The joins by the index of their dimension table. Each follows the joins that it needs."""
-        self._find_joins(list(self._equalities()), routes)
+        self._find_joins([*islice(self._equalities(), _MAX_EQUALITIES)], routes)
+        self._fixed.update(t for t, join in self.joins.items() if not self._can_move(join.residual))
 
     def with_nulls(self, routes: Sequence[DatasetRoute]) -> frozenset[int]:
         """Return the tables that must remain, because a NOT IN would see NULL in `routes`."""
@@ -371,16 +375,17 @@ class Star:
             others = semi_join.conditions if semi_join else conditions_of(own)
             is_valid = clause is (semi_join.test if semi_join else own)
             is_valid &= len(own.args.get("using") or ()) <= 1
-            # The conditions move to other clauses, so each name in them must be qualified.
-            is_valid &= not any(one.find(*_NOT_MOVABLE) or calls_in(one) for one in others)
-            is_valid &= all(
-                self._column(x) and not is_unnamed_field(x) for x in _columns_in(others)
-            )
         if not is_valid or not can_join(self._types[key], self._types[foreign_key]):
             return None
         flag = Attribute(scan.route.dataset_id.name, key[1], self._name(foreign_key))
         residual = [one for one in others if one is not condition]
         return _Join(flag, foreign_key, condition, is_inner, residual)
+
+    def _can_move(self, conditions: Sequence[exp.Expr]) -> bool:
+        """Return whether `conditions` can move to other clauses, with each name qualified."""
+        return not any(one.find(*_NOT_MOVABLE) or calls_in(one) for one in conditions) and all(
+            self._column(one) and not is_unnamed_field(one) for one in _columns_in(conditions)
+        )
 
     def _uses(self, removed: Iterable[int]) -> list[tuple[exp.Column, TableColumn]]:
         """Return the references outside the conditions that define the joins with `removed`."""
@@ -457,8 +462,15 @@ class Star:
 
     def _edits(self, removed: Collection[int]) -> list[Edit]:
         names, select, joins = self._names, self._select, [self.joins[t] for t in removed]
+        size = 0
+
+        def limited(sql: str) -> str:  # Each use of a table repeats its residual conditions.
+            nonlocal size
+            require((size := size + len(sql)) <= MAX_TEXT_BYTES)
+            return sql
+
         edits = [
-            replacing(node, self._value(column, removed))
+            replacing(node, limited(self._value(column, removed)))
             for node, column in self._uses(removed)
             if column[0] in removed or self._scope.resolve(node) == ("", folded(node.name))
         ]
@@ -474,7 +486,7 @@ class Star:
         require(using == sum(join.condition is None for join in joins))
         keys, flags = {id(part) for one in joins for part in (one.condition, *one.residual)}, []
         for table, join in self.joins.items():
-            if table in removed and (flag := self._filter(table, removed)):
+            if table in removed and (flag := limited(self._filter(table, removed))):
                 semi_join = self._semi_joins.get(table)
                 old = semi_join.test if semi_join else join.condition
                 if old is not None and not any(old is condition for condition in moved):

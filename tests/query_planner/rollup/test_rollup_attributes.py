@@ -7,6 +7,7 @@ import random
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
+from unittest.mock import patch
 
 import duckdb
 import pytest
@@ -21,6 +22,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.rollup.stars import Star
 from accel_dask.query_planner.rollup.suggestions import requirements_of
 from accel_dask.query_planner.sharing.tiles import Candidate
 from accel_dask.sql.cache import StatementCache
@@ -396,6 +398,19 @@ def test_join_remains_if_only_its_foreign_key_serves(
         f"select pack, region, count(*) from sales join products using (sku) {rest} group by all"
     )
     assert (check(world, plan), tables_read(plan)) == ("keyed", {"sales", "stores"})
+
+
+@pytest.mark.parametrize(("condition", "uses"), [("store = id", 1), ("region > 'a'", 200)])
+def test_work_for_a_long_join_condition_is_bounded(
+    plain: duckdb.DuckDBPyConnection, condition: str, uses: int
+) -> None:
+    """Each equality and each use of a column once took time proportional to the whole condition."""
+    world, items = star_world(plain, 1, ROLLUPS[1]), ", ".join(["max(region)"] * uses)
+    on = " and ".join([f"({' and '.join([condition] * 20)})"] * 10)
+    with patch.object(Star, "_column", autospec=True, side_effect=Star._column) as resolved:
+        plan = world.plan(f"select {items} from sales left join stores on store = id and {on}")
+    check(world, plan)
+    assert resolved.call_count < 5000
 
 
 def test_not_in_keeps_its_subquery_once_the_key_has_nulls(world: SpreadWorld) -> None:
