@@ -39,7 +39,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.prune.bounds import bounds_of, set_joined_bounds
 from accel_dask.query_planner.rollup.aggregates import qualified
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
-from accel_dask.query_planner.rollup.semi_joins import semi_joins_of
+from accel_dask.query_planner.rollup.semi_joins import SemiJoin, semi_joins_of
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key
@@ -292,14 +292,30 @@ class Star:
                 self._fixed.add(self._numbers[id(scope.scans[found[0]].reference.node)])
 
     def _find_correlated(self, nodes: Sequence[exp.Column]) -> Iterator[tuple[int | None, int]]:
-        """Yield the table of each semi join, or None, with each table that its subquery reads."""
+        """Yield the table of each semi join, or None, with each table that its subquery needs.
+
+        A column that a remaining subquery can read as an attribute joins `_references` instead.
+        """
         tables = {id(one.table.parent_select): table for table, one in self._semi_joins.items()}
+        replaceable = {id(x) for one in self._semi_joins.values() for x in self._replaceable(one)}
         for node in nodes:
             # Without the other tables, the name of a USING column could mean another column.
             column, found = self._column(node), self._scope.resolve(node)
             if column is None or found is None or not found[0]:
                 raise Unsafe
-            yield tables.get(id(node.parent_select)), column[0]
+            if id(node) in replaceable:
+                self._references.append((node, column))
+            else:
+                yield tables.get(id(node.parent_select)), column[0]
+
+    def _replaceable(self, semi_join: SemiJoin) -> Iterator[exp.Column]:
+        """Yield the columns in the conditions of `semi_join`, unless it hides an outer table."""
+        body, conditions = semi_join.table.parent_select, semi_join.conditions
+        assert body is not None
+        inner = SelectScope(body, self._names)
+        is_hidden = any(x in inner.scans or inner.may_have(x) for x in self._scope.scans)
+        if not is_hidden and self._can_move(conditions):
+            yield from (x for x in _columns_in(conditions) if can_replace(x, body, self._names))
 
     def _equalities(self) -> Iterator[_Equality]:
         for at, clause in enumerate(clauses_of(self._select, "joins", "where"), 1):

@@ -120,6 +120,8 @@ star | sales | select count(*) from sales where sku <> all (select sku from prod
 star | sales | select region, count(*) from sales join stores on store = id where not (sku in (select sku from products where brand = 'b0') and channel = 1) group by 1
 snow | sales | select count(*) from sales left join stores s on store = id and s.name = 1 where nation in (select nation from nations where name = 'n1')
 mixed | sales products | select nation, count(*) from sales f join stores on store = id where exists (from products p where p.sku > f.sku and pack = 1) group by 1
+snow | sales tags | select count(*) from sales join stores s on store = id where exists (from tags where shop = s.name and tag = 't1')
+snow | sales tags | select name, count(*) from sales left join stores on store = id and name = 1 where 0 not in (select is_current from tags where is_current < name) group by 1
 tagged | sales | select tag, count(*), min(price) from sales join tags on shop = store and is_current = 1 group by 1
 tagged | sales | select tag, name, count(*) from sales left join tags on shop = store left join stores on id = store group by 1, 2
 tagged | sales | select name, count(*) from sales left join tags on shop = store join stores on id = is_current group by 1
@@ -147,7 +149,8 @@ weighted | sales | select count(distinct p.sku), max(p.sku) from sales f left jo
  | sales stores | select count(*) from sales where exists (select 1 from stores where id = store offset 1)
  | sales stores | select count(*) from sales where exists (select 1 from stores where id = store or region = 'r1')
  | sales stores | select store in (select id from stores where region = 'r1'), count(*) from sales group by store
- | sales stores | select region, count(*) from sales join stores s on store = id where exists (from stores o where o.id > s.name) group by 1
+ | sales stores | select count(*) from sales f join stores s on store = id where exists (from stores f where f.id = s.name + 40)
+ | sales stores tags | select count(*) from sales tag join stores on store = id where exists (from tags where shop = name + 5)
  | sales stores | select region, count(*) from sales left join stores on true where store = id group by 1
  | sales stores | select region, count(*) from sales right join stores on store = id group by 1
  | sales stores | select region, count(*) from stores right join sales on channel = 0 where store = id group by 1
@@ -170,7 +173,7 @@ weighted | sales | select count(distinct p.sku), max(p.sku) from sales f left jo
  | sales stores | select region, rank() over w from sales join stores on store = id group by 1 window w as (order by sum(price), region) order by 2
  | sales | select rank() over w from (select channel, price * 2 as p from sales) group by channel window w as (order by sum(p)) order by 1
  | sales stores | select id, count(*) from sales join stores on store = id group by 1
- | sales stores | select region, count(*) from sales join stores s on store = id where exists (from stores o where o.id = s.nation * 20) group by 1
+ | sales stores | select region, count(*) from sales join stores s on store = id where exists (select s.nation from stores o where o.id = s.nation * 20) group by 1
  | sales stores | select region as "stores[id = store].region", count(*) from sales join stores on store = id group by 1
 """
 PARSED = [
@@ -248,7 +251,7 @@ def random_semi_join(rng: random.Random, outer: list[str]) -> str:
             ("stores", "id", ["store", "f.origin"], ["region", "name", "nation"]),
             ("products", "sku", ["f.sku", "sku"], ["brand", "pack"]),
             ("nations", "nation", ["s.nation", "f.channel"], ["name"]),
-            ("twice", "channel", ["f.channel"], ["label"]),
+            ("twice", "channel", ["f.channel", "s.name", "pack"], ["label"]),
         ]
     )
     alias, foreign_key = rng.choice(["x", "x", "s", "f"]), rng.choice(foreign_keys)
@@ -464,7 +467,7 @@ def test_required_rollup_serves_its_statement(plain: duckdb.DuckDBPyConnection) 
     required = {}
     for rollup, _, sql in PARSED:
         found = [one for one in requirements_of(sql, context) if one.dataset.name == "sales"]
-        if rollup not in {"", "tagged"} and len(found) == 1 and "twice" not in sql:
+        if rollup and len(found) == 1 and "twice" not in sql and "tags" not in sql:
             dimensions = tuple(sorted(map(str, found[0].requirement.dimensions)))
             assert not {"store", "origin"}.intersection(dimensions), sql
             required.setdefault(dimensions, (found[0].requirement.measures, sql))
