@@ -172,7 +172,11 @@ class Star:
         self.joins: Final[dict[int, _Join]] = {}
         """The joins by the index of their dimension table. Each follows the joins that it needs."""
         self._find_joins([*islice(self._equalities(), _MAX_EQUALITIES)], routes)
-        self._fixed.update(t for t, join in self.joins.items() if not self._can_move(join.residual))
+        self._fixed.update(
+            table
+            for table, join in self.joins.items()
+            if not self._can_move(join.residual) or self._is_nested(table)
+        )
 
     def with_nulls(self, routes: Sequence[DatasetRoute]) -> frozenset[int]:
         """Return the tables that must remain, because a NOT IN would see NULL in `routes`."""
@@ -403,6 +407,15 @@ class Star:
             self._column(one) and not is_unnamed_field(one) for one in _columns_in(conditions)
         )
 
+    def _is_nested(self, table: int) -> bool:
+        """Return whether the residual conditions of `table` would contain those of another table.
+
+        Their SQL could then grow exponentially.
+        """
+        columns = filter(None, map(self._column, _columns_in(self.joins[table].residual)))
+        read = {self._origin(one)[0] for one in columns}
+        return any(map(self._restricted, read.difference(self._restricted(table))))
+
     def _uses(self, removed: Iterable[int]) -> list[tuple[exp.Column, TableColumn]]:
         """Return the references outside the conditions that define the joins with `removed`."""
         joins = [self.joins[table] for table in removed]
@@ -440,7 +453,6 @@ class Star:
         sql = qualified(self._scans[self.fact].reference.node.alias_or_name, self._name(column))
         if not self._restricted(table) or table in self._restricted(inside):
             return sql
-        require(inside < 0)  # Nested conditions could grow exponentially.
         return Sql("CASE WHEN {} THEN {} END", joined(" AND ", self._tests(table, removed)), sql)
 
     def _tests(self, table: int, removed: Collection[int]) -> Iterator[str]:

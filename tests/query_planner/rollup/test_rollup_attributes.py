@@ -416,6 +416,14 @@ def test_work_for_a_long_join_condition_is_bounded(
     assert resolved.call_count < 5000
 
 
+def test_join_remains_if_it_reads_a_conditional_left_join(plain: duckdb.DuckDBPyConnection) -> None:
+    world = star_world(plain, 1, f"keyed: {STORE}.name, {PRODUCT}.pack, sku; count(*)")
+    plan = world.plan(
+        "select pack, count(*) from sales f left join stores on store = id and name = 1 left join products p on p.sku = f.sku and pack = name group by 1"
+    )
+    assert (check(world, plan), tables_read(plan)) == ("keyed", {"sales", "products"})
+
+
 def test_not_in_keeps_its_subquery_once_the_key_has_nulls(world: SpreadWorld) -> None:
     sql = "select count(*) from sales where sku not in (select sku from products where pack = 1)"
     cache, key = StatementCache(), DatasetId(ACME, "products")
