@@ -136,7 +136,8 @@ def _in_parts(
         # Dividing has compiled the filters. If one is missing, a fixed literal in FROM has probably
         # changed, and compiling the whole statement is cheaper than compiling all of them again.
         own = part.of(statement.fingerprint)
-        alone, _ = _cached(own, context, cache) or (None, ())
+        if (alone := _entry(own, context, cache)[0]) and alone.routes(context) is None:
+            alone, _, _ = _compiled_part(statement, context, cache, compile_lock, part)
         if alone is None or alone.filter is None:
             return None
         filters.append((place, alone.filter, alone.assumptions.with_derived(own.literals)))
