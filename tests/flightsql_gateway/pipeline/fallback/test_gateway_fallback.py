@@ -706,9 +706,10 @@ def test_breaker_is_separate_for_each_tenant(world: FallbackWorld, engine: Engin
     put_record(world.store, replace(epoch, tenant=TenantId("other")))
     world.wait_applied()
     deadline = time.monotonic() + 20
-    while metric(world, "breaker_open") == 0:  # The engine always times out for acme.
-        assert world.refusal().code in {"DEADLINE_EXCEEDED", "ENGINE_UNAVAILABLE"}
-        assert time.monotonic() < deadline
+    with frozen(engine.server.process.pid):  # A fast engine could meet even this deadline.
+        while metric(world, "breaker_open") == 0:
+            assert world.refusal().code in {"DEADLINE_EXCEEDED", "ENGINE_UNAVAILABLE"}
+            assert time.monotonic() < deadline
     with world.connect("other", "secret-of-other") as connection, connection.cursor() as cursor:
         cursor.execute(SQL)
         assert cursor.fetch_arrow_table().num_rows == 3
