@@ -278,7 +278,8 @@ class _Compiler:
     ) -> Iterator[_Period]:
         """Yield the comparisons of a `TimeFunction` with constants, in WHERE and ON clauses."""
         names = bound(self._parsed, routes, has_definitions=True)
-        inverter = Inverter(names, zones)
+        inverter, by_node = Inverter(names, zones), dict(zip(names.scans, routes, strict=True))
+        instances = [by_node[id(node)] for node in names.bindings.nodes]
         for index, comparison in enumerate(self._parsed.find_all(*COMPARISONS), len(self.calls)):
             operand, others = _sides(comparison)
             if not _may_be_function(comparison) or not is_value(others[0]):
@@ -292,7 +293,7 @@ class _Compiler:
                 continue
             key = names.bindings.find(found.column)
             places = key[0].columns.get(key[1], OutputColumn()).copy_of if key else ()
-            ticks = {ordinary_ticks(routes[table], column) for table, column in places}
+            ticks = {ordinary_ticks(instances[table], column) for table, column in places}
             if found.is_total or (len(ticks) == 1 and found.accepts(*ticks)):
                 column = plain(self._parsed.text[slice(*_span(found.column))])
                 terms = found.terms(comparison, operand, constants)

@@ -357,3 +357,21 @@ def test_days_of_a_difference_agree_just_before_a_whole_day(year: int, differenc
     sql = f"SELECT count(*) FROM t WHERE date_part('day', {difference.format(start)}) = 0"
     with planning_gateway(1, {}, tables={"t": (rows, "0")}) as gateway:
         assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT (SELECT count(*) FROM odd WHERE {}) AS n FROM plain",
+        "WITH p AS (FROM plain) SELECT count(*) AS n FROM p, p AS q, (FROM odd WHERE {})",
+    ],
+)
+def test_range_depends_on_the_statistics_of_its_own_table(sql: str) -> None:
+    """The binder numbers the uses of tables in another order than the text has them."""
+    tables = {
+        "plain": ("SELECT TIMESTAMP '2024-04-01' AS t", "0"),
+        "odd": ("SELECT 'infinity'::TIMESTAMP AS t", "0"),
+    }
+    sql = sql.format("epoch(t) > 1700000000")
+    with planning_gateway(1, {}, tables=tables) as gateway:
+        assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
