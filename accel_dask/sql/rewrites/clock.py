@@ -47,6 +47,7 @@ from accel_dask.sql.frontends.duckdb.parameters import (
     parameterized,
     unshared,
 )
+from accel_dask.sql.frontends.duckdb.parse import has_room
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import is_scannable
 from accel_dask.sql.nodes import GROUPING_SETS, bare, has_only, unparenthesized
@@ -195,7 +196,9 @@ def clock_template(
     variants: list[list[_Period]] = (
         [[]] if zones and any(map(conversion_of, compiler.calls)) else []
     )
-    if has_functions and (periods := [*compiler.periods(zones, routes, ordinary_ticks)]):
+    periods = [*compiler.periods(zones, routes, ordinary_ticks)] if has_functions else []
+    # A range such as `(t >= CAST(...) AND ...)` can be deeper than the comparison that it replaces.
+    if periods and has_room(parsed, levels=2):
         variants.append(periods)
     for comparisons in variants:
         if (template := compiler.template(zones, comparisons)).sql not in (None, best.sql):

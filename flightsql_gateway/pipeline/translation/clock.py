@@ -153,7 +153,8 @@ def _filled(
     for one in template.alternatives():
         # If the translator or a batch has read the clock, the calls must agree with it at any cost.
         sql = one.fill(values, now) if one.is_reusable or query.now else None
-        if sql and (query.now or len(sql.encode(errors="replace")) <= MAX_BYTES):
+        is_required = query.now and not one.uses_types  # A range is never required.
+        if sql and (is_required or len(sql.encode(errors="replace")) <= MAX_BYTES):
             return one, sql
     return template, None
 

@@ -12,8 +12,11 @@ import duckdb
 import pytest
 from batches import sample_size
 from cut_site import Site, cut_site
-from planning_gateway import PlanningGateway, planning_gateway
+from msgspec import structs
+from planning_gateway import PlanningGateway, planning_gateway, request_of
 
+from accel_dask.sql.frontends.duckdb.checks import MAX_TREE_DEPTH
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_NESTING, MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.rewrites.clock import clock_template
@@ -375,3 +378,26 @@ def test_range_depends_on_the_statistics_of_its_own_table(sql: str) -> None:
     sql = sql.format("epoch(t) > 1700000000")
     with planning_gateway(1, {}, tables=tables) as gateway:
         assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
+
+
+_COUNT = "SELECT count(*) AS n FROM requests WHERE "
+_SHIFTED = "started + INTERVAL 1 DAY = '2024-04-19'"
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "(" * (MAX_NESTING - 1) + _SHIFTED + ")" * (MAX_NESTING - 1),
+        _SHIFTED + " OR status = 1" * (MAX_TREE_DEPTH - 5),
+        f"{_SHIFTED} AND status::VARCHAR <> '".ljust(MAX_TEXT_BYTES - len(_COUNT) - 1, "x") + "'",
+    ],
+    ids=["nesting", "depth", "length"],
+)
+def test_range_does_not_exceed_the_limits_of_the_gate(
+    gateway: PlanningGateway, condition: str
+) -> None:
+    """Such an error would also reveal that no hidden row has an infinite time."""
+    pipeline, sql = gateway.app.pipeline, _COUNT + condition
+    query, _ = pipeline.translate(request_of(sql, "duckdb"), lambda: False)
+    in_batch = pipeline.authorize(structs.replace(query, now=NOW), lambda: False)
+    assert gateway.world.run(pipeline.planner.plan(in_batch)) == gateway.world.expected(sql)

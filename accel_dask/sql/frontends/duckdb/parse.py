@@ -9,17 +9,24 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.errors import InvalidQuery, InvariantViolated, QueryError, UnsupportedQuery
+from accel_dask.errors import (
+    InvalidQuery,
+    InvariantViolated,
+    QueryError,
+    TextLimit,
+    UnsupportedQuery,
+)
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.compose import Composed, plain
 from accel_dask.sql.frontends.duckdb.assemble import Assembled, assemble
-from accel_dask.sql.frontends.duckdb.checks import check_tree, nodes_of
+from accel_dask.sql.frontends.duckdb.checks import MAX_TREE_DEPTH, check_tree, nodes_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, find_ctes
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.lexemes import (
     MAX_TEXT_BYTES,
     MAX_UNARY_RUN,
+    tokenize,
 )
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated, is_series
 from accel_dask.sql.frontends.duckdb.source import SESSION_CALLS, Source, Tokens
@@ -57,6 +64,17 @@ def parse(sql: str, tenant: TenantId, quota: Quota, *, has_markers: bool = False
     except QueryError as error:
         error.parsed_text = plain(sql)
         raise
+
+
+def has_room(parsed: ParsedQuery, levels: int) -> bool:
+    """Return whether the gate would accept `parsed` inside this many `levels` of parentheses."""
+    depth = parsed.nodes[-1].depth + levels
+    try:
+        if depth > MAX_UNARY_RUN:
+            tokenize("(" * levels + parsed.text)
+    except TextLimit:
+        return False
+    return depth <= MAX_TREE_DEPTH
 
 
 def _parse(sql: str, tenant: TenantId, quota: Quota) -> ParsedQuery:
