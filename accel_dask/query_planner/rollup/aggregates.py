@@ -14,6 +14,8 @@ from the dataset's rows. That is how a tile compares two periods.
 
 An argument that chooses between two constants needs only the number of rows that satisfy its
 condition. For example, `sum(CASE WHEN x IS NOT NULL THEN 1 ELSE 0 END)` needs only `count(x)`.
+
+An argument that can raise an error is stored without that error if possible; see `errors`.
 """
 
 from __future__ import annotations
@@ -42,6 +44,7 @@ from accel_dask.model.datasets.measures.syntax import (
     pieces_of,
 )
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.query_planner.rollup.errors import Check, without_errors
 from accel_dask.query_planner.rollup.polynomials import (
     Scaled,
     Term,
@@ -184,6 +187,10 @@ class AggregateRewrite:
         if exact := exact_form(measure):  # It serves more queries, too.
             with suppress(UnsupportedExpression):
                 return _converted(self._partial(exact), exact.type, kind)
+        if node and kind.is_number and self._can_be_stored(node):
+            with suppress(UnsupportedExpression):
+                if found := without_errors(node):
+                    return self._with_errors(measure, *found)
         if stored := self._stored(measure):
             return stored
         assert node is not None, "every rollup stores count(*)"
@@ -194,6 +201,16 @@ class AggregateRewrite:
         if choice and not self._is_fixed(choice.condition):
             return self._of_choice(function, choice, kind)
         return self._of_operands(measure, node)
+
+    def _with_errors(self, measure: Measure, argument: Expression, checks: Sequence[Check]) -> str:
+        """Return SQL for `measure`, given the result of `without_errors` for its argument."""
+        errors = []
+        for condition, failure in checks:
+            rows = self._partial(measure_of(_COUNTS[0], condition))
+            error = _converted(self._fixed(failure), failure.type, measure.type)
+            errors.append(Sql("WHEN {} > 0 THEN {}", rows, error))
+        value = self._partial(Measure(measure.function, argument))
+        return Sql("CASE {} ELSE {} END", joined(" ", errors), value)
 
     def _of_operands(self, measure: Measure, node: Expression) -> str:
         """Return SQL that derives `measure` from measures of the operands of its argument."""

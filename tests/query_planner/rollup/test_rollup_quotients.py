@@ -1,6 +1,7 @@
-"""A condition in an aggregate can combine the dataset's columns with those of a joined table.
+"""An aggregate that can raise an error reads a rollup, and fails exactly if a scan does.
 
-PostgreSQL's division has such a condition: it fails for a zero only if the dividend is a number.
+PostgreSQL's division fails for a zero only if the dividend is a number. With a joined divisor, that
+condition combines the dataset's columns with those of the joined table.
 """
 
 from __future__ import annotations
@@ -11,8 +12,10 @@ import duckdb
 import pytest
 from planning_gateway import PlanningGateway, planning_gateway
 
+from accel_dask.errors import InvalidQuery
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.rollup.suggestions import bound_requirements
+from accel_dask.sql.frontends.raised_errors import raised_message
 
 SALES = """
 SELECT i // 1000 AS part, i % 5 AS currency, (i % 4)::INTEGER AS items,
@@ -39,8 +42,17 @@ def outcome(gateway: PlanningGateway, plan: QueryPlan) -> tuple[str, float]:
     try:
         relation = gateway.world.relation(plan)
         return str(relation.types[0]), float(relation.fetchall()[0][0])
-    except duckdb.ConversionException:
-        return "division by zero", 0
+    except duckdb.ConversionException as error:
+        return raised_message(InvalidQuery(str(error))) or "", 0
+    except duckdb.InvalidInputException as error:
+        return str(error).split(": ")[1].partition(" in ")[0].lower(), 0
+
+
+def required_rollup(scan: QueryPlan) -> str:
+    routes = sorted(scan.routes, key=lambda route: route.dataset_id.name != "sales")
+    (_, required, _), *_ = bound_requirements(scan.statement, routes, scan.filtered)
+    assert {"amount", "price"}.isdisjoint(map(str, required.dimensions))
+    return f"r: {', '.join(map(str, required.dimensions))}; {', '.join(required.measures)}"
 
 
 @pytest.mark.parametrize("join", ["JOIN", "LEFT JOIN"])
@@ -58,15 +70,48 @@ def test_required_rollup_gives_the_result_or_the_error_of_a_scan(
     scanning: PlanningGateway, aggregate: str, join: str
 ) -> None:
     sql = f"SELECT {aggregate} FROM sales {join} rates USING (currency) WHERE currency < "
-    scan = scanning.plan(sql + "4", "postgres")
-    routes = sorted(scan.routes, key=lambda route: route.dataset_id.name != "sales")
-    (_, required, _), *_ = bound_requirements(scan.statement, routes, scan.filtered)
-    assert {"amount", "price"}.isdisjoint(map(str, required.dimensions))
-    rollup = f"r: {', '.join(map(str, required.dimensions))}; {', '.join(required.measures)}"
+    rollup = required_rollup(scanning.plan(sql + "4", "postgres"))
     with planning_gateway(1, {"sales": [rollup]}, **SITE) as gateway:
         for end in "45":
             plan = gateway.plan(sql + end, "postgres")
             assert any(one.rollup for one in plan.datasets), list(plan.rollups)
             kind, value = outcome(scanning, scanning.plan(sql + end, "postgres"))
             assert (kind == "division by zero") == (end == "5" and "/" in aggregate)
+            assert outcome(gateway, plan) == (kind, pytest.approx(value, rel=1e-12))
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+@pytest.mark.parametrize(
+    ("aggregate", "error"),
+    [
+        ("avg(amount / items)", "division by zero"),
+        ("sum(price / items)", "division by zero"),
+        ("count(currency / items)", "division by zero"),
+        ("sum(currency % items)", "division by zero"),
+        ("avg(round(price / items, 2))", "division by zero"),
+        ("max(currency % 3 + 10 / items)", "division by zero"),
+        ("stddev(amount / items / (currency + 1))", "division by zero"),
+        ("avg(sqrt(amount / items))", "division by zero"),
+        ("sum(coalesce(amount / items, 1))", "division by zero"),
+        ("avg(ln(items))", "cannot take logarithm of zero or less"),
+        ("min(sqrt(items - 1))", "cannot take square root of a negative number"),
+        # These results do not depend on the rows in which the division would fail.
+        ("avg(CASE WHEN items > 0 THEN amount / items END)", None),
+        ("sum(coalesce(amount, amount / items))", None),
+        ("sum(CASE WHEN items > 0 AND amount / items > 3 THEN 1 ELSE 0 END)", None),
+        ("sum(currency / nullif(items, 0))", None),
+        ("sum(nullif(items, 0) / items)", None),
+    ],
+)
+def test_only_the_selected_rows_raise_the_error_of_a_measure(
+    scanning: PlanningGateway, aggregate: str, error: str | None, hosts: int
+) -> None:
+    sql = f"SELECT {aggregate} FROM sales WHERE items >= "
+    rollup = required_rollup(scanning.plan(sql + "1", "postgres"))
+    with planning_gateway(hosts, {"sales": [rollup]}, **SITE) as gateway:
+        for least in "10":
+            plan = gateway.plan(sql + least, "postgres")
+            assert any(one.rollup for one in plan.datasets), list(plan.rollups)
+            kind, value = outcome(scanning, scanning.plan(sql + least, "postgres"))
+            assert (kind == error) == (least == "0" and error is not None)
             assert outcome(gateway, plan) == (kind, pytest.approx(value, rel=1e-12))

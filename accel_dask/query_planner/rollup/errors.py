@@ -1,0 +1,85 @@
+"""Separates an aggregate's argument from the errors that it raises, such as a division by zero.
+
+A measure is computed for every row, so one zero would prevent a rollup for `avg(a // b)`, even if
+all queries have the condition `b > 0`. The measure therefore has NULL in place of the error, and
+another measure counts the rows that would fail. A query raises the error if it selects such rows.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from accel_dask.model.datasets.measures.expressions import typed
+from accel_dask.model.datasets.measures.syntax import NULL, Expression, number
+from accel_dask.sql.types import INTEGER, Kind
+
+_ZERO: Final = number("0")
+_DIVISION_BY_ZERO: Final = Expression("//", (number("1"), _ZERO), type=INTEGER)
+_EAGER_OPERANDS: Final = {"CASE": 1, "coalesce": 1, "AND": 0, "OR": 0, "BETWEEN": 0, "IN": 0}
+"""The number of leading operands that DuckDB always evaluates, for operators that can skip some."""
+
+
+class Check(NamedTuple):
+    """A condition under which an expression fails."""
+
+    condition: Expression
+    failure: Expression
+    """A constant that raises the error."""
+
+
+def without_errors(node: Expression) -> tuple[Expression, list[Check]] | None:
+    """Return the typed expression `node` with NULL in place of its errors, and their conditions.
+
+    Return None if no error can be removed. An error remains if it is in a branch that DuckDB
+    evaluates only for some rows, or if its condition is unknown, as that of an overflow is.
+
+    Raises:
+        UnsupportedExpression: If a rollup cannot compute one of the new expressions.
+    """
+    checks: dict[str, Check] = {}
+
+    def visit(part: Expression, is_evaluated: bool) -> Expression:
+        eager = _EAGER_OPERANDS.get(part.operator, len(part.operands)) if is_evaluated else 0
+        operands = tuple(visit(one, n < eager) for n, one in enumerate(part.operands))
+        part = replace(part, operands=operands)
+        if not (_can_fail(part) and (is_evaluated or part.key in checks)):
+            return part
+        checks[part.key], safe = _separated(part)
+        return safe
+
+    if not any(map(_can_fail, node.walk())):
+        return None
+    argument = visit(node, True)
+    found = [Check(_typed(condition), failure) for condition, failure in checks.values()]
+    return (_typed(argument), found) if found else None
+
+
+def _can_fail(node: Expression) -> bool:
+    """Return whether `node` is an exact division, or a CASE whose first result always fails."""
+    if node.operator in {"//", "%"}:
+        divisor = node.operands[1]
+        is_guarded = divisor.operator == "nullif" and divisor.operands[1].key == "0"
+        return node.type.is_exact and bool(divisor.columns) and not is_guarded
+    if node.operator != "CASE" or (result := node.operands[1]).operator != "CAST":
+        return False
+    text, is_integer = result.operands[0], result.type.kind is Kind.INTEGER
+    return is_integer and text.operator == "STRING" and not any(map(str.isdigit, text.value))
+
+
+def _separated(node: Expression) -> tuple[Check, Expression]:
+    """Return the check of a node for which `_can_fail` holds, and the node without that error."""
+    first, second, *others = node.operands
+    if node.operator == "CASE":
+        check, second = Check(first, second), replace(second, operands=(NULL,))
+    else:
+        condition = Expression("=", (second, _ZERO))
+        if first.columns:
+            has_value = Expression("NOT", (Expression("IS NULL", (first,)),))
+            condition = Expression("AND", (condition, has_value))
+        check, second = Check(condition, _DIVISION_BY_ZERO), Expression("nullif", (second, _ZERO))
+    return check, replace(node, operands=(first, second, *others))
+
+
+def _typed(node: Expression) -> Expression:
+    return typed(node, lambda column: column)
