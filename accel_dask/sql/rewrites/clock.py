@@ -295,6 +295,9 @@ class _Compiler:
             if any(step.domain for step in found.steps) and not _treats_null_as_false(comparison):
                 continue
             key = names.bindings.find(found.column)
+            # An outer SELECT might group by the function, and then lacks the column.
+            if key and not names.bindings.columns[id(found.column)][1].key_of(found.column):
+                continue
             places = key[0].columns.get(key[1], OutputColumn()).copy_of if key else ()
             ticks = {ordinary_ticks(instances[table], column) for table, column in places}
             if found.is_total or (len(ticks) == 1 and found.accepts(*ticks)):
@@ -345,7 +348,10 @@ def _filters_rows(comparison: exp.Expr) -> bool:
     is_pattern = isinstance(comparison, exp.Like) and (
         isinstance(comparison.parent, exp.Escape) or comparison.expression.find(exp.Column)
     )
-    return isinstance(clause, exp.Where | exp.Join) and has_text and is_plain and not is_pattern
+    # DuckDB rejects `a < b = c`, but would accept it with the parentheses of a range.
+    is_chained = isinstance(comparison.parent, exp.Predicate)
+    is_filter = isinstance(clause, exp.Where | exp.Join)
+    return is_filter and has_text and is_plain and not (is_pattern or is_chained)
 
 
 def _treats_null_as_false(condition: exp.Expr) -> bool:

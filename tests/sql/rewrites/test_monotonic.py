@@ -401,3 +401,25 @@ def test_range_does_not_exceed_the_limits_of_the_gate(
     query, _ = pipeline.translate(request_of(sql, "duckdb"), lambda: False)
     in_batch = pipeline.authorize(structs.replace(query, now=NOW), lambda: False)
     assert gateway.world.run(pipeline.planner.plan(in_batch)) == gateway.world.expected(sql)
+
+
+def test_range_leaves_the_grouping_key_of_an_outer_query(gateway: PlanningGateway) -> None:
+    sql = """SELECT epoch(started) AS e, (SELECT count(*) FROM products WHERE epoch(started) > 1713312000) AS n
+        FROM requests GROUP BY epoch(started) ORDER BY e LIMIT 2"""
+    assert gateway.world.run(gateway.plan(sql)).rows == ["(1713312000.0, 0)", "(1713312030.0, 7)"]
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "epoch(started) > 5 = true",
+        "true = epoch(started) > 5",
+        "epoch(started) BETWEEN 5 AND 6 IN (true)",
+    ],
+)
+def test_range_does_not_make_a_chained_comparison_valid(
+    gateway: PlanningGateway, condition: str
+) -> None:
+    """The missing error would reveal that no hidden row has an infinite time."""
+    with pytest.raises(duckdb.ParserException):
+        gateway.world.run(gateway.plan(_COUNT + condition))
