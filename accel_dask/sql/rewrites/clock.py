@@ -58,6 +58,8 @@ from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of
 from accel_dask.sql.zone_rules import Zones
 
+RANGE_LEVELS: Final = 2
+"""How much deeper `(t >= CAST(...) AND ...)` can be than the comparison that it replaces."""
 _CALLED: Final = frozenset([*CLOCK_FUNCTIONS, *CLOCK_WORDS, "timezone"])
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
 """A time at which an expression is evaluated to find out whether it can be evaluated."""
@@ -197,8 +199,7 @@ def clock_template(
         [[]] if zones and any(map(conversion_of, compiler.calls)) else []
     )
     periods = [*compiler.periods(zones, routes, ordinary_ticks)] if has_functions else []
-    # A range such as `(t >= CAST(...) AND ...)` can be deeper than the comparison that it replaces.
-    if periods and has_room(parsed, levels=2):
+    if periods and has_room(parsed, RANGE_LEVELS):
         variants.append(periods)
     for comparisons in variants:
         if (template := compiler.template(zones, comparisons)).sql not in (None, best.sql):

@@ -423,3 +423,17 @@ def test_range_does_not_make_a_chained_comparison_valid(
     """The missing error would reveal that no hidden row has an infinite time."""
     with pytest.raises(duckdb.ParserException):
         gateway.world.run(gateway.plan(_COUNT + condition))
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"SELECT {'1 AS case, ' * (MAX_NESTING - 1)}count(*) AS n FROM requests WHERE {_SHIFTED} AND current_user IS NOT NULL",
+        f"{_COUNT}({_SHIFTED}{' OR status = 1' * (MAX_TREE_DEPTH - 9)}){' AND service < 2' * 3}",
+    ],
+    ids=["names", "filters"],
+)
+def test_range_leaves_room_for_the_rest_of_the_statement(
+    gateway: PlanningGateway, sql: str
+) -> None:
+    assert gateway.world.run(gateway.plan(sql)).rows == gateway.world.expected(sql).rows

@@ -70,7 +70,8 @@ def has_room(parsed: ParsedQuery, levels: int) -> bool:
     """Return whether the gate would accept `parsed` inside this many `levels` of parentheses."""
     depth = parsed.nodes[-1].depth + levels
     try:
-        if depth > MAX_UNARY_RUN:
+        # The word `case` counts as nesting even if it is a name, which adds no depth to the tree.
+        if depth + parsed.text.lower().count("case") > MAX_UNARY_RUN:
             tokenize("(" * levels + parsed.text)
     except TextLimit:
         return False
