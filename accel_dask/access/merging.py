@@ -23,7 +23,7 @@ from accel_dask.sql.frontends.duckdb.clauses import IMPLICIT_ALIAS
 from accel_dask.sql.functions.table import CLOCK_WORDS
 from accel_dask.sql.nodes import has_only, opaque_part, own_select
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
-from accel_dask.sql.rewrites.inlining import CLAUSES, can_replace, outer_sort_keys, where_offset
+from accel_dask.sql.rewrites.inlining import CLAUSES, Inputs, outer_sort_keys, where_offset
 from accel_dask.sql.tree import Edit, TableReference, names_function, span_of
 
 
@@ -193,6 +193,7 @@ def _values(
     if any(id(key) not in bindings.item_names for key in outer_sort_keys(select)):
         return None
     values: list[tuple[exp.Column, Edit]] = []
+    inputs = Inputs(select, table.names)
     pending: list[exp.Expr] = [one for one in select.iter_expressions() if one.arg_key != "with_"]
     while pending:
         node = pending.pop()
@@ -202,7 +203,7 @@ def _values(
             edit = (
                 table.value_edit(node, text) if folded(node.name) in table.changed_names else None
             )
-            if edit is not None and can_replace(node, select, table.names):
+            if edit is not None and inputs.can_replace(node):
                 if _is_parenthesized_item(node, select) or not _keeps_groups(node, select, table):
                     return None
                 values.append((node, edit))

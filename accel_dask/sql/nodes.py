@@ -199,6 +199,14 @@ def aliased_as(name: str, select: exp.Select) -> list[exp.Expr]:
     return [item.this for item in _aliased_items(select) if folded(item.alias) == name]
 
 
+def aliased_expressions(select: exp.Select) -> dict[str, list[exp.Expr]]:
+    """Return the result of `aliased_as` for each alias."""
+    found: dict[str, list[exp.Expr]] = {}
+    for item in _aliased_items(select):
+        found.setdefault(folded(item.alias), []).append(item.this)
+    return found
+
+
 def _aliased_items(select: exp.Select) -> list[exp.Alias]:
     stars = [item for item in select.expressions if item.is_star]
     items = *select.expressions, *[node for star in stars for node in own_nodes(star)]

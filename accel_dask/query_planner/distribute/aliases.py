@@ -20,7 +20,7 @@ from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
 from accel_dask.sql.nodes import clauses_of, opaque_part, own_nodes
 from accel_dask.sql.printers.duckdb import numbered_text
-from accel_dask.sql.rewrites.inlining import can_replace
+from accel_dask.sql.rewrites.inlining import Inputs
 from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, require, required_span
 from accel_dask.sql.tree import Edit, called
 
@@ -42,10 +42,10 @@ def _edits(scope: SelectScope, names: Names) -> list[Edit]:
         return []
     require(scope.is_simple and scope.is_known)
     require(not opaque_part(select) and not is_part_of_name(select))
-    text = numbered_text(names.parsed)
+    text, inputs = numbered_text(names.parsed), Inputs(select, names)
     aliases = [folded(item.alias) for item in select.expressions]
     for part in clauses_of(select, "expressions", "where"):
-        edits += _replaced(part, values, scope, names)
+        edits += _replaced(part, values, scope, inputs)
         # Aliases that refer to each other can double the text with each item.
         require(sum(len(edit.replacement) for edit in edits) <= MAX_TEXT_BYTES)
         if isinstance(part, exp.Alias) and aliases.count(name := folded(part.alias)) == 1:
@@ -62,9 +62,9 @@ def _references(part: exp.Expr, scope: SelectScope) -> list[exp.Column]:
 
 
 def _replaced(
-    part: exp.Expr, values: Mapping[str, str], scope: SelectScope, names: Names
+    part: exp.Expr, values: Mapping[str, str], scope: SelectScope, inputs: Inputs
 ) -> Iterator[Edit]:
     for column in _references(part, scope):
-        require(folded(column.name) in values and can_replace(column, scope.select, names))
+        require(folded(column.name) in values and inputs.can_replace(column))
         start, end = required_span(column)
         yield Edit(start=start, end=end, replacement=values[folded(column.name)])

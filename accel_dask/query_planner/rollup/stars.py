@@ -59,7 +59,7 @@ from accel_dask.sql.nodes import (
 )
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
 from accel_dask.sql.rewrites.inlining import (
-    can_replace,
+    Inputs,
     outer_sort_keys,
     where_edits,
     where_offset,
@@ -276,18 +276,20 @@ class Star:
     def _find_references(self) -> Iterator[tuple[exp.Column, TableColumn]]:
         """Yield each reference to a column of a dataset."""
         names, scope, select = self._names, self._scope, self._select
-        items = [one for one in map(unparenthesized, select.expressions) if type(one) is exp.Column]
+        inputs, items = Inputs(select, names), dict[str, set[Key | None]]()
+        for item in map(unparenthesized, select.expressions):
+            if type(item) is exp.Column:
+                items.setdefault(folded(item.name), set()).add(names.bindings.find(item))
         for node in own_nodes(select):
             if not isinstance(node, exp.Column) or id(node) in names.bindings.item_names:
                 continue
             key, found = names.bindings.find(node), scope.resolve(node)
             if found is not None and not found[0]:
                 # Several tables have this name. ORDER BY could also take it for a result column.
-                alike = (one for one in items if folded(one.name) == found[1])
-                require(all(names.bindings.find(one) == key for one in alike))
-                require(self._column(node) and can_replace(node, select, names))
+                require(items.get(found[1], set()) <= {key})
+                require(self._column(node) and inputs.can_replace(node))
             if (column := self._column(node)) is not None:
-                if not can_replace(node, select, names):
+                if not inputs.can_replace(node):
                     self._fixed.add(column[0])
                 yield node, column
             elif found is None:
@@ -319,7 +321,7 @@ class Star:
         inner = SelectScope(body, self._names)
         is_hidden = any(x in inner.scans or inner.may_have(x) for x in self._scope.scans)
         if not is_hidden and self._can_move(conditions):
-            yield from (x for x in _columns_in(conditions) if can_replace(x, body, self._names))
+            yield from filter(Inputs(body, self._names).can_replace, _columns_in(conditions))
 
     def _equalities(self) -> Iterator[_Equality]:
         for at, clause in enumerate(clauses_of(self._select, "joins", "where"), 1):

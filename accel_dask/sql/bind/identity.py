@@ -46,16 +46,16 @@ def may_add_keys(scope: SelectScope, *, trusts_keys: bool = True) -> bool:
     if having is None or group is None or not group.args.get("all"):
         return False
 
-    def is_key(node: exp.Expr, item: exp.Expr) -> bool:
-        if not same_expression(node, item, scope) or any(map(scope.names_other_item, node.walk())):
-            return False
+    items = [unparenthesized(bare(item)) for item in select.expressions] if trusts_keys else []
+    known = {(identity(item, scope), own) for item in items if (own := notation(item, scope))}
+
+    def is_key(node: exp.Expr) -> bool:
         if isinstance(node, exp.Connector) or not (called(node) or type(node) is exp.Column):
             return False
-        own = notation(node, scope)
-        return own is not None and own == notation(item, scope)
+        is_item = (identity(node, scope), notation(node, scope)) in known
+        return is_item and not any(map(scope.names_other_item, node.walk()))
 
-    items = [unparenthesized(bare(item)) for item in select.expressions] if trusts_keys else []
-    keys = {id(node) for node in having.walk() if any(is_key(node, item) for item in items)}
+    keys = {id(node) for node in having.walk() if known and is_key(node)}
     return any(map(scope.resolve, calls_and_columns(having, keys)))
 
 

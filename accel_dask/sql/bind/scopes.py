@@ -19,7 +19,13 @@ from accel_dask.sql.bind.inference import Inference
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Place, Source
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
-from accel_dask.sql.nodes import aliased_as, aliases_of, column_at, is_joined_list, unparenthesized
+from accel_dask.sql.nodes import (
+    aliased_expressions,
+    aliases_of,
+    column_at,
+    is_joined_list,
+    unparenthesized,
+)
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery
 from accel_dask.sql.types import UNKNOWN, Type
@@ -236,11 +242,14 @@ class SelectScope:
 
     def is_own_alias(self, column: exp.Expr) -> bool:
         """Return whether `column` is selected under its own name, as in `SELECT t.x AS x`."""
-        name, key = folded(column.name), self.resolve(column)
-        named = aliased_as(name, self.select)
+        named, key = self._aliased.get(folded(column.name), ()), self.resolve(column)
         return (
             key is not None and len(named) == 1 and self.resolve(unparenthesized(named[0])) == key
         )
+
+    @cached_property
+    def _aliased(self) -> dict[str, list[exp.Expr]]:
+        return aliased_expressions(self.select)
 
     def names_other_item(self, node: exp.Expr) -> bool:
         """Return whether `node` is a name that the select list gives to another expression."""

@@ -23,7 +23,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parameters import aggregating_select
 from accel_dask.sql.nodes import bare, clauses_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.rewrites.inlining import body_of, can_replace
+from accel_dask.sql.rewrites.inlining import Inputs, body_of
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, parameter_of, span_of
 
 _MAX_ADDED_CHARACTERS: Final = 8192
@@ -144,7 +144,7 @@ def _of_column(column: exp.Column, names: Names) -> exp.Expr | None:
     source, name = key
     items = (clause.this for clause in clauses_of(select, "from_", "joins"))
     body = next((body_of(one) for one in items if bindings.sources.get(id(one)) is source), None)
-    if body is None or not _is_constant(body) or not can_replace(column, select, names):
+    if body is None or not _is_constant(body) or not Inputs(select, names).can_replace(column):
         return None
     members = bindings.scopes[id(select)].members
     is_certain = any(member.source is source and member.is_certain for member in members)

@@ -6,6 +6,7 @@ See `accel_dask.access.merging` for views and grants, and `pull_up` for subqueri
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -187,38 +188,51 @@ def outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:
         node = node.parent
 
 
-def can_replace(
-    column: exp.Column, select: exp.Select, names: Names, *, may_be_mask: bool = True
-) -> bool:
-    """Return whether an expression can take the place of `column`, an input of `select`.
+class Inputs:
+    """The input columns of one SELECT. What applies to all of them is analyzed only once."""
 
-    A mask is held to a stricter rule, because a mistake would group by the values that it hides.
-    """
-    if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
-        return False
-    scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
-    if any(map(_cannot_be_parenthesized, clause)):
-        return False
-    if may_add_keys(scope, trusts_keys=not may_be_mask):
-        return False
-    if clause[-1].arg_key not in {"joins", "where"} and _may_lose_key(column, scope):
-        return False
-    if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
-        return True
-    return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
+    def __init__(self, select: exp.Select, names: Names, *, may_be_mask: bool = True) -> None:
+        self._select, self._names, self._may_be_mask = select, names, may_be_mask
 
+    def can_replace(self, column: exp.Column) -> bool:
+        """Return whether an expression can take the place of `column`.
 
-def _may_lose_key(column: exp.Column, scope: SelectScope) -> bool:
-    """Return whether `column` is a grouping key and an operand of AND, OR or NOT.
+        A mask is held to a stricter rule, because a mistake would group by the values it hides.
+        """
+        if column.find_ancestor(exp.Query) is not self._select or is_unnamed_field(column):
+            return False
+        scope, clause = self._scope, [column, *_ancestors(column, self._select)]
+        if any(map(_cannot_be_parenthesized, clause)) or self._may_add_keys:
+            return False
+        if clause[-1].arg_key not in {"joins", "where"} and self._may_lose_key(column):
+            return False
+        if not scope.names_other_item(column):
+            return True
+        return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
 
-    DuckDB would merge a condition in its place with that operator, and no longer find the key.
-    """
-    ancestors, group = _ancestors(column, scope.select), scope.select.args.get("group")
-    around = next((one for one in ancestors if type(one) is not exp.Paren), None)
-    if group is None or not isinstance(around, exp.Connector | exp.Not) or is_in_aggregate(column):
-        return False
-    keys = (unparenthesized(bare(one)) for one in (*group.expressions, *scope.select.expressions))
-    return scope.resolve(column) in map(scope.resolve, keys)
+    def _may_lose_key(self, column: exp.Column) -> bool:
+        """Return whether `column` is a grouping key and an operand of AND, OR or NOT.
+
+        DuckDB would merge a condition in its place with that operator, and no longer find the key.
+        """
+        ancestors = _ancestors(column, self._select)
+        around = next((one for one in ancestors if type(one) is not exp.Paren), None)
+        is_operand = isinstance(around, exp.Connector | exp.Not) and not is_in_aggregate(column)
+        return is_operand and self._scope.resolve(column) in self._keys
+
+    @cached_property
+    def _scope(self) -> SelectScope:
+        return SelectScope(self._select, self._names)
+
+    @cached_property
+    def _may_add_keys(self) -> bool:
+        return may_add_keys(self._scope, trusts_keys=not self._may_be_mask)
+
+    @cached_property
+    def _keys(self) -> set[tuple[str, str] | None]:
+        group = self._select.args.get("group")
+        keys = (*group.expressions, *self._select.expressions) if group else ()
+        return {self._scope.resolve(unparenthesized(bare(one))) for one in keys}
 
 
 def _cannot_be_parenthesized(node: exp.Expr) -> bool:

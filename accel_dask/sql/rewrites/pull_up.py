@@ -9,6 +9,7 @@ subquery is removed first, if no aggregate depends on the order of the rows.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from typing import Final
@@ -43,9 +44,9 @@ from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.rewrites.inlining import (
     CLAUSES,
+    Inputs,
     Projection,
     body_of,
-    can_replace,
     conjunct_edits,
     numbers_rows,
     outer_sort_keys,
@@ -367,6 +368,7 @@ def _column_edits(
     Those are the names whose meaning differs between the subquery and its own sources.
     """
     bindings, wrapper = names.bindings, names.bindings.sources[id(source)]
+    inputs = Inputs(select, names, may_be_mask=names.has_definitions)
     pending = [clause for clause in select.iter_expressions() if clause.arg_key != "with_"]
     while pending:
         node = pending.pop()
@@ -382,7 +384,7 @@ def _column_edits(
         elif (key := bindings.find(node)) is not None and key[0] is wrapper:
             if key[1] in changed:
                 require(key[1] in values)
-                require(can_replace(node, select, names, may_be_mask=names.has_definitions))
+                require(inputs.can_replace(node))
                 start, end = required_span(node)
                 yield Edit(start=start, end=end, replacement=values[key[1]])
         elif (known := bindings.columns.get(id(node))) is None:
@@ -404,9 +406,10 @@ def name_edits(
         SelectScope(select, names),
         {edit.end for edit in names.parsed.edits if edit.alias},
     )
+    starts = sorted(edit.start for edit in edits)
     for item in select.expressions:
         start, end = required_span(item)
-        if item.alias or end in named or not any(start <= edit.start < end for edit in edits):
+        if item.alias or end in named or bisect_left(starts, start) == bisect_left(starts, end):
             continue
         column = unparenthesized(item)
         name = (

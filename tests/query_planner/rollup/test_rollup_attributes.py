@@ -3,7 +3,9 @@
 # ruff: noqa: E501 - one statement per line
 from __future__ import annotations
 
+import cProfile
 import random
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
@@ -414,6 +416,28 @@ def test_work_for_a_long_join_condition_is_bounded(
         plan = world.plan(f"select {items} from sales left join stores on store = id and {on}")
     check(world, plan)
     assert resolved.call_count < 5000
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select {sku*}, count(*) from sales join products using (sku) join stores on store = id group by sku",
+        "select nation as nation, {nation*}, count(*) from sales join stores on store = id group by 1",
+        "select {not nation*}, count(*) from sales join stores on store = id group by nation",
+        "select {nation*}, count(*) from sales join stores on store = id group by all having 1 in ({max(nation)*})",
+        "select count(*) from sales join stores s on store = id where exists (select {1*} from tags where shop in ({s.nation*}))",
+    ],
+)
+def test_work_for_a_long_select_list_is_linear(plain: duckdb.DuckDBPyConnection, sql: str) -> None:
+    """Each reference to a column once took time proportional to the whole select list."""
+    world, calls = star_world(plain, 1, ROLLUPS[3]), []
+    for count in (40, 160):
+        text = re.sub(r"\{(.*?)\*}", ", ".join([r"\1"] * count), sql)
+        with cProfile.Profile() as profile:
+            plan = world.plan(text)
+        calls.append(sum(one.callcount for one in profile.getstats()))
+        check(world, plan)
+    assert calls[1] < 4.5 * calls[0]
 
 
 def test_join_remains_if_it_reads_a_conditional_left_join(plain: duckdb.DuckDBPyConnection) -> None:
