@@ -21,7 +21,7 @@ from accel_dask.sql.constants import (
     is_plain_type,
     ranges_for,
 )
-from accel_dask.sql.nodes import conjuncts_of, has_only
+from accel_dask.sql.nodes import has_only
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
@@ -112,9 +112,10 @@ def limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Limi
     kinds = {kind_of(names.type_of(nodes[0])) for _, _, nodes in ends}
     if node.unnest() is not column and not kinds <= ({"double"} if is_unix else TIMES):
         return None
-    select = column.find_ancestor(exp.Select)
-    where = select.args.get("where") if select is not None else None
-    filters = where is not None and any(part is comparison for part in conjuncts_of(where.this))
+    clause = comparison.parent
+    while clause is not None and type(clause) in {exp.And, exp.Paren}:
+        clause = clause.parent
+    filters = isinstance(clause, exp.Where) and isinstance(clause.parent, exp.Select)
     printer = SplicedText(text.parsed, parameter_edits(text.parsed))
     return tuple(
         Limit(is_after, is_lower if filters else None, tuple(_operand(n, printer) for n in nodes))

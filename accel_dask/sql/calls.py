@@ -10,7 +10,7 @@ from sqlglot import exp
 from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.sql.functions.records import Function
 from accel_dask.sql.functions.table import FUNCTIONS
-from accel_dask.sql.tree import called
+from accel_dask.sql.tree import called, whole_chain
 
 _WRAPPERS: Final = (exp.Filter, exp.IgnoreNulls, exp.RespectNulls, exp.WithinGroup)
 """Nodes that can wrap a function call."""
@@ -55,7 +55,7 @@ def is_aggregate(node: exp.Expr) -> bool:
 
 def is_in_aggregate(node: exp.Expr) -> bool:
     """Return whether `node` is in an argument or the FILTER of an aggregate of its SELECT."""
-    while (parent := node.parent) is not None and not isinstance(parent, exp.Select):
+    while (parent := whole_chain(node).parent) is not None and not isinstance(parent, exp.Select):
         if is_aggregate(node := parent):
             return True
     return False

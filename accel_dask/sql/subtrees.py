@@ -28,6 +28,12 @@ class Subtree(Composed):
         """Return the whole statement."""
         return cls._new(parsed.text, (parsed, parsed.tree, 0))
 
+    @classmethod
+    def at(cls, parsed: ParsedQuery, node: exp.Expr) -> Subtree:
+        """Return one node that has a span. Unlike `excerpt`, this visits none of its ancestors."""
+        start, end = node.meta[SPAN]
+        return cls._new(parsed.text[start:end], (parsed, node, start))
+
     @property
     def origin(self) -> tuple[ParsedQuery, exp.Expr, int]:
         """The statement, the node, and the offset of the node in the statement."""

@@ -82,6 +82,16 @@ def called(node: object) -> str:
     return node.meta_get(CALLED, "") if isinstance(node, exp.Expr) else ""
 
 
+def whole_chain(node: exp.Expr) -> exp.Expr:
+    """Return the outermost of the ANDs and ORs directly around `node`, or else `node`.
+
+    A chain is as deep as it is long, so a search of the ancestors of each operand should skip it.
+    """
+    while type(parent := node.parent) is exp.And or type(parent) is exp.Or:
+        node = parent
+    return node
+
+
 def names_function(name: exp.Identifier) -> bool:
     """Return whether `name` is the quoted name of a function, as in `"lower"(x)`."""
     return type(name.parent) is exp.Anonymous and name.arg_key == "this"

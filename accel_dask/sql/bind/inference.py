@@ -19,7 +19,7 @@ from accel_dask.sql.bind.binder import Bindings
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, OutputColumn
 from accel_dask.sql.functions import results
 from accel_dask.sql.functions.table import AGGREGATES, CLOCK_WORDS, FUNCTIONS, SESSION_WORDS
-from accel_dask.sql.tree import IS_PLUS, ITEM_TYPE, called
+from accel_dask.sql.tree import IS_PLUS, ITEM_TYPE, called, whole_chain
 from accel_dask.sql.types import UNKNOWN, Kind, Type
 
 _WRAPPERS: Final = frozenset([
@@ -268,7 +268,7 @@ def _clause_of(node: exp.Expr) -> tuple[exp.Expr | None, bool]:
         is_aggregated = not isinstance(parent, exp.Window) and (
             is_aggregated or called(parent) in AGGREGATES
         )
-        node = parent
+        node = whole_chain(parent)
     return node, is_aggregated
 
 

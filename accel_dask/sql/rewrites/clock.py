@@ -54,8 +54,9 @@ from accel_dask.sql.nodes import GROUPING_SETS, bare, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import COMPARISONS, Term, time_function
+from accel_dask.sql.subtrees import Subtree
 from accel_dask.sql.templates import SqlTemplate, marker
-from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of
+from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of, whole_chain
 from accel_dask.sql.zone_rules import Zones
 
 RANGE_LEVELS: Final = 2
@@ -117,10 +118,10 @@ class ClockTemplate(NamedTuple):
 
     def composed(self, parsed: ParsedQuery, values: Values, now: dt.datetime) -> str:
         """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
-        anchors, text, edits = _anchors(parsed), SplicedText(parsed, ()), []
+        anchors, edits = _anchors(parsed), []
         for slot, terms in zip(self.times, self._terms(values, now) or (), strict=True):
             node = anchors[slot.anchor]
-            column = slot.column and text.cut(*_span(node.find(exp.Column)))
+            column = slot.column and Subtree.at(parsed, next(node.find_all(exp.Column)))
             for _ in range(slot.levels):
                 node = node.parent or node
             start, end = _span(node)
@@ -342,7 +343,7 @@ def _sides(comparison: exp.Expr) -> tuple[exp.Expr, list[exp.Expr]]:
 
 def _filters_rows(comparison: exp.Expr) -> bool:
     """Return whether `comparison` has a text of its own, and is evaluated before grouping."""
-    clause = comparison.find_ancestor(exp.Where, exp.Join, exp.Select)
+    clause = whole_chain(comparison).find_ancestor(exp.Where, exp.Join, exp.Select)
     # The text of `x NOT BETWEEN a AND b` belongs to its NOT.
     has_text = span_of(comparison) not in (None, span_of(comparison.parent or comparison))
     is_plain = has_only(comparison, "this", "expression", "low", "high")

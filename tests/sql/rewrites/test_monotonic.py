@@ -3,6 +3,7 @@
 # ruff: noqa: E501 - one expression per line
 from __future__ import annotations
 
+import cProfile
 import datetime as dt
 import random
 import re
@@ -437,3 +438,19 @@ def test_range_leaves_room_for_the_rest_of_the_statement(
     gateway: PlanningGateway, sql: str
 ) -> None:
     assert gateway.world.run(gateway.plan(sql)).rows == gateway.world.expected(sql).rows
+
+
+@pytest.mark.parametrize("connective", [" OR ", " AND "])
+@pytest.mark.parametrize("term", ["year(started) <> {}", "epoch(started) > {}"])
+def test_calls_for_a_long_chain_grow_linearly(
+    gateway: PlanningGateway, term: str, connective: str
+) -> None:
+    """Each term once made several calls for every other term."""
+    calls = []
+    for count in (50, 200):
+        sql = _COUNT + connective.join(map(term.format, range(count)))
+        with cProfile.Profile() as profile:
+            plan = gateway.plan(sql)
+        calls.append(sum(one.callcount for one in profile.getstats()))
+        assert gateway.world.run(plan).rows == ["(11520,)"]
+    assert calls[1] < 4.5 * calls[0]

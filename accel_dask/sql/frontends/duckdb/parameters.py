@@ -55,6 +55,7 @@ from accel_dask.sql.tree import (
     called,
     parameter_of,
     span_of,
+    whole_chain,
 )
 
 _Located = TypeVar("_Located", Edit, ParameterMark, TableReference)
@@ -321,13 +322,14 @@ def is_value(node: exp.Expr) -> bool:
         operand = operand.parent if operand.arg_key == "this" else operand
     if operand.index == 0 and operand.parent and called(operand.parent) == SORT_KEY:
         operand = operand.parent
-    in_filter = not isinstance(node.find_ancestor(exp.Select, *_AFTER_GROUPING), _AFTER_GROUPING)
+    clause = isinstance(operand.parent, _LISTS) and node.find_ancestor(exp.Select, *_AFTER_GROUPING)
+    in_filter = not isinstance(clause, _AFTER_GROUPING)
     while in_filter and isinstance(operand.parent, _LISTS):  # After grouping, it can be a key.
         operand = operand.parent
     if isinstance(comparison := operand.parent, _COMPARISONS):
-        node = comparison
+        node = whole_chain(comparison)
         while isinstance(node.parent, _CONNECTIVES):
-            node = node.parent
+            node = whole_chain(node.parent)
         if isinstance(node.parent, _AFTER_GROUPING):
             select = node.parent.parent
             is_select = isinstance(select, exp.Select) and not _may_be_key(comparison, select)
@@ -502,7 +504,7 @@ def _is_in_condition(node: exp.Expr | None, *, has_condition: bool) -> bool:
             if node.arg_key not in _CLAUSES:
                 return False
         elif isinstance(parent, _CONDITIONS):
-            has_condition = True
+            has_condition, parent = True, whole_chain(parent)
         elif has_condition and (wrapper := _condition_around(node)):
             parent = wrapper
         elif not isinstance(parent, _AROUND_SELECTS) or not has_condition:
