@@ -196,7 +196,9 @@ def _requirement(
     if bitmaps_in(requirement.measures):
         requirement = replace(requirement, bits_per_row=match.bits_per_row)
     periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
-    requirement = replace(requirement, periods=periods, monthly=frozenset(match.monthly))
+    # With the rows of two partial months, a rollup makes a percentile slower, not faster.
+    monthly = frozenset(match.monthly if match.row_cost == 1 else ())
+    requirement = replace(requirement, periods=periods, monthly=monthly)
     return replace(requirement, keys=match.keys, row_cost=match.row_cost)
 
 

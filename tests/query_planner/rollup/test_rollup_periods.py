@@ -546,3 +546,9 @@ def test_period_requires_a_bucket(
         one.column for one in found.requirement.dimensions if one.grain
     }
     assert len(found.requirement.monthly) == ("hour" not in key)
+
+
+def test_percentile_gets_no_monthly_buckets(grains: SpreadWorld) -> None:
+    sql = "SELECT kind, median(x) AS m FROM events WHERE ts >= '2025-01-10' GROUP BY 1"
+    (found,) = requirements_of(sql, _with_route(grains, rollups=()).context)
+    assert (found.requirement.periods, found.requirement.monthly) == ({"ts"}, set())
