@@ -19,6 +19,9 @@ _T = TypeVar("_T")
 CATALOG = "accel"
 """The name of the catalog that clients see. Its schemas are named after the tenants."""
 
+MAX_TEXT_BYTES: Final = 64 * 1024
+"""The limit on the length of a statement in UTF-8. It also bounds the text that a rewrite adds."""
+
 SPAN: Final = "span"
 """The `meta` key that stores the start and end offsets of a node in `ParsedQuery.text`."""
 CALLED: Final = "called"

@@ -14,7 +14,7 @@ from accel_dask.model.access.roles import Grant, Role, TenantAccess
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner import pipeline
 from accel_dask.sql.frontends.duckdb.checks import MAX_IN_LIST
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 
 ROWS = """SELECT i AS id, DATE '2024-04-01' + (i // 100)::INTEGER AS sold, sold::TIMESTAMP AS paid,
     (i // 400 - 2)::INTEGER AS store, chr(97 + (i // 400)::INTEGER) || 'x' AS region,

@@ -16,13 +16,12 @@ from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
 from accel_dask.sql.nodes import clauses_of, opaque_part, own_nodes
 from accel_dask.sql.printers.duckdb import numbered_text
 from accel_dask.sql.rewrites.inlining import Inputs
 from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, require, required_span
-from accel_dask.sql.tree import Edit, called
+from accel_dask.sql.tree import MAX_TEXT_BYTES, Edit, called
 
 _NOT_COPIED: Final = (exp.Query, exp.Window, exp.Unnest, exp.Explode, exp.Lambda, exp.Dot)
 

@@ -46,7 +46,6 @@ from accel_dask.sql.bind.sources import Key
 from accel_dask.sql.calls import calls_in
 from accel_dask.sql.compose import Sql, concatenated, joined
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_unnamed_field
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.nodes import (
@@ -65,7 +64,7 @@ from accel_dask.sql.rewrites.inlining import (
     where_offset,
 )
 from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, replacing, require, required_span
-from accel_dask.sql.tree import Edit
+from accel_dask.sql.tree import MAX_TEXT_BYTES, Edit
 from accel_dask.sql.types import Type
 
 TableColumn = tuple[int, str]

@@ -29,7 +29,6 @@ from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.constants import is_constant
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_window_part_of_name
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.nodes import (
@@ -54,7 +53,7 @@ from accel_dask.sql.rewrites.inlining import (
     where_edits,
     where_offset,
 )
-from accel_dask.sql.tree import Edit, ParsedQuery, names_function, span_of
+from accel_dask.sql.tree import MAX_TEXT_BYTES, Edit, ParsedQuery, names_function, span_of
 from accel_dask.sql.types import Kind
 
 _MAX_SUBQUERIES: Final = 6

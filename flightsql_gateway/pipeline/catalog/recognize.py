@@ -9,9 +9,10 @@ from typing import Final, NamedTuple
 from accel_dask.errors import QueryError
 from accel_dask.executor.catalog.messages import SYSTEM_DATABASE
 from accel_dask.model.system_tables import SCHEMA, system_table
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES, tokenize
+from accel_dask.sql.frontends.duckdb.lexemes import tokenize
 from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.lexer.tokens import skip_comments, tokens
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 from flightsql_gateway.pipeline.catalog.tables import comments
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 

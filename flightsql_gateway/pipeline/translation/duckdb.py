@@ -6,9 +6,9 @@ import re
 from typing import Final
 
 from accel_dask.errors import UnsupportedQuery
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.lexer.placeholders import with_numbers
 from accel_dask.sql.lexer.tokens import skip_comments
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 from flightsql_gateway.pipeline.catalog.recognize import catalog_of
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 

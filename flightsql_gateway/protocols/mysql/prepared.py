@@ -11,9 +11,9 @@ from typing import Final
 from mysql_mimic.types import ColumnType
 
 from accel_dask.errors import InvalidQuery, ResourceExhausted, TextLimit
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.mysql.coercions import parse_number
 from accel_dask.sql.frontends.mysql.values import Constant
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 from flightsql_gateway.protocols.mysql.packets import Fields, decoded
 
 MAX_STATEMENTS: Final = 1024

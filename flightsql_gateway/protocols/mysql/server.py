@@ -17,8 +17,8 @@ from mysql_mimic.utils import nonce, xor
 from accel_dask.errors import AccelError, Unauthenticated
 from accel_dask.model.access.providers import JWT_USER, MAX_JWT_CHARACTERS
 from accel_dask.model.verifiers import Verifiers
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.mysql.variables import SERVER_VERSION
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 from flightsql_gateway.authentication.credentials import ChallengeResponse, Credential, Password
 from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 from flightsql_gateway.protocols.base import GatewayParts

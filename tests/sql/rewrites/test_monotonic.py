@@ -17,10 +17,11 @@ from msgspec import structs
 from planning_gateway import PlanningGateway, planning_gateway, request_of
 
 from accel_dask.sql.frontends.duckdb.checks import MAX_TREE_DEPTH
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_NESTING, MAX_TEXT_BYTES
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_NESTING
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.rewrites.clock import clock_template
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 from flightsql_gateway.pipeline.translation.clock import ordinary_ticks
 
 ANCHORS = [

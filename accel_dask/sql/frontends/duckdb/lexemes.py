@@ -29,8 +29,8 @@ from accel_dask.sql.lexer.keywords import (
 )
 from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING, unquoted
 from accel_dask.sql.lexer.tokens import unterminated_span
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 
-MAX_TEXT_BYTES: Final = 64 * 1024
 MAX_NESTING: Final = 30
 MAX_UNARY_RUN: Final = 20
 MAX_SUBSCRIPT_RUN: Final = 20

@@ -23,15 +23,12 @@ from accel_dask.sql.frontends.duckdb.assemble import Assembled, assemble
 from accel_dask.sql.frontends.duckdb.checks import MAX_TREE_DEPTH, check_tree, nodes_of
 from accel_dask.sql.frontends.duckdb.ctes import cte_of, find_ctes
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
-from accel_dask.sql.frontends.duckdb.lexemes import (
-    MAX_TEXT_BYTES,
-    MAX_UNARY_RUN,
-    tokenize,
-)
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_UNARY_RUN, tokenize
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated, is_series
 from accel_dask.sql.frontends.duckdb.source import SESSION_CALLS, Source, Tokens
 from accel_dask.sql.tree import (
     LACKS_FROM,
+    MAX_TEXT_BYTES,
     SPAN,
     Edit,
     Omitted,

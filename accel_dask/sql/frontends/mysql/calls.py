@@ -15,7 +15,6 @@ from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import did_you_mean
 from accel_dask.sql.compose import Sql, joined, listed, string
 from accel_dask.sql.frontends.constructs import Over
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.mysql import (
     aggregates,
     collations,
@@ -52,6 +51,7 @@ from accel_dask.sql.frontends.mysql.values import (
     literal,
     null_of,
 )
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 
 ORDERINGS: Final = frozenset(["<", "<=", ">", ">="])
 

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.frontends.mysql.collations import is_supported
 from accel_dask.sql.frontends.mysql.numbers import DIV_PRECISION_INCREMENT
 from accel_dask.sql.frontends.mysql.parse import VERSION, refused
@@ -16,6 +15,7 @@ from accel_dask.sql.frontends.mysql.strings import CHARACTER_SETS, COLLATION
 from accel_dask.sql.frontends.mysql.system_catalog import variable_default
 from accel_dask.sql.frontends.mysql.times import UTC_NAMES
 from accel_dask.sql.frontends.mysql.values import Constant
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 
 SERVER_VERSION: Final = f"{VERSION // 10000}.{VERSION // 100 % 100}.{VERSION % 100}-accel-dask"
 NO_LIMIT: Final = 2**63 - 1

@@ -20,8 +20,8 @@ import pyarrow as pa
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import quoted_text
 from accel_dask.model.principal import Principal
-from accel_dask.sql.frontends.duckdb.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql.lexer.placeholders import placeholders, replaced
+from accel_dask.sql.tree import MAX_TEXT_BYTES
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.request import Request, Translation, TranslationContext
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB, classified

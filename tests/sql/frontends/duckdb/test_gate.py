@@ -22,16 +22,11 @@ from accel_dask.sql.frontends.duckdb import lookahead
 from accel_dask.sql.frontends.duckdb.checks import (
     MAX_IN_LIST,
 )
-from accel_dask.sql.frontends.duckdb.lexemes import (
-    MAX_NESTING,
-    MAX_SUBSCRIPT_RUN,
-    MAX_TEXT_BYTES,
-    MAX_UNARY_RUN,
-)
+from accel_dask.sql.frontends.duckdb.lexemes import MAX_NESTING, MAX_SUBSCRIPT_RUN, MAX_UNARY_RUN
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import MAX_LAMBDA_SIZE
 from accel_dask.sql.functions.table import FUNCTIONS, SIZED
-from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.tree import MAX_TEXT_BYTES, ParsedQuery
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
 
