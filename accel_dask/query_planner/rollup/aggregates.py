@@ -180,6 +180,11 @@ class AggregateRewrite:
     def _partial(self, measure: Measure) -> str:
         """Return SQL that computes `measure` for one rollup row, cast to the measure's type."""
         function, node, kind = measure.function, measure.argument, measure.type
+        # This comes first, because `_stored` would add a measure that can fail to `measures`.
+        if node and kind.is_number and self._can_be_stored(node):
+            with suppress(UnsupportedExpression):
+                if found := without_errors(node):
+                    return self._with_errors(measure, *found)
         choice = _choice_of(measure)
         # Prefer `count(x)` to a measure with the query's spelling, because it serves more queries.
         if choice and choice.tests_null and self._stored(choice.non_null_count):
@@ -187,10 +192,6 @@ class AggregateRewrite:
         if exact := exact_form(measure):  # It serves more queries, too.
             with suppress(UnsupportedExpression):
                 return _converted(self._partial(exact), exact.type, kind)
-        if node and kind.is_number and self._can_be_stored(node):
-            with suppress(UnsupportedExpression):
-                if found := without_errors(node):
-                    return self._with_errors(measure, *found)
         if stored := self._stored(measure):
             return stored
         assert node is not None, "every rollup stores count(*)"

@@ -93,6 +93,7 @@ def test_required_rollup_gives_the_result_or_the_error_of_a_scan(
         ("stddev(amount / items / (currency + 1))", "division by zero"),
         ("avg(sqrt(amount / items))", "division by zero"),
         ("sum(coalesce(amount / items, 1))", "division by zero"),
+        ("sum(CASE WHEN amount / items IS NULL THEN 1 ELSE 0 END)", "division by zero"),
         ("avg(ln(items))", "cannot take logarithm of zero or less"),
         ("min(sqrt(items - 1))", "cannot take square root of a negative number"),
         # These results do not depend on the rows in which the division would fail.
