@@ -116,3 +116,15 @@ def test_only_the_selected_rows_raise_the_error_of_a_measure(
             kind, value = outcome(scanning, scanning.plan(sql + least, "postgres"))
             assert (kind == error) == (least == "0" and error is not None)
             assert outcome(gateway, plan) == (kind, pytest.approx(value, rel=1e-12))
+
+
+@pytest.mark.parametrize("function", ["sum", "count", "min", "max"])
+@pytest.mark.parametrize("argument", ["currency // (items + 1)", "currency % (items + 1)"])
+def test_declared_quotient_needs_no_count_of_errors(
+    scanning: PlanningGateway, function: str, argument: str
+) -> None:
+    sql = f"SELECT {function}({argument}) FROM sales WHERE items > 0"
+    with planning_gateway(1, {"sales": [f"r: items; {function}({argument})"]}, **SITE) as gateway:
+        plan = gateway.plan(sql)
+        assert plan.datasets[0].rollup == "r", list(plan.rollups)
+        assert outcome(gateway, plan) == outcome(scanning, scanning.plan(sql))
