@@ -191,26 +191,22 @@ def may_be_opaque(nodes: Iterable[exp.Expr]) -> bool:
 
 def aliases_of(select: exp.Select) -> frozenset[str]:
     """Return the folded aliases in the select list, including those of RENAME and REPLACE."""
-    return frozenset([folded(item.alias) for item in _aliased_items(select)])
+    return frozenset(aliased_expressions(select))
 
 
 def aliased_as(name: str, select: exp.Select) -> list[exp.Expr]:
     """Return the expressions of the select list that have the folded alias `name`."""
-    return [item.this for item in _aliased_items(select) if folded(item.alias) == name]
+    return aliased_expressions(select).get(name, [])
 
 
 def aliased_expressions(select: exp.Select) -> dict[str, list[exp.Expr]]:
-    """Return the result of `aliased_as` for each alias."""
-    found: dict[str, list[exp.Expr]] = {}
-    for item in _aliased_items(select):
-        found.setdefault(folded(item.alias), []).append(item.this)
-    return found
-
-
-def _aliased_items(select: exp.Select) -> list[exp.Alias]:
+    """Return the expressions of the select list, RENAME and REPLACE, by their folded aliases."""
     stars = [item for item in select.expressions if item.is_star]
-    items = *select.expressions, *[node for star in stars for node in own_nodes(star)]
-    return [item for item in items if isinstance(item, exp.Alias)]
+    found: dict[str, list[exp.Expr]] = {}
+    for item in (*select.expressions, *[node for star in stars for node in own_nodes(star)]):
+        if isinstance(item, exp.Alias):
+            found.setdefault(folded(item.alias), []).append(item.this)
+    return found
 
 
 def opaque_part(select: exp.Select) -> str:

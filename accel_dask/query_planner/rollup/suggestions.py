@@ -198,8 +198,9 @@ def _requirement(
     periods = frozenset(one.column for one in dimensions if one.grain) & match.periods
     # With the rows of two partial months, a rollup makes a percentile slower, not faster.
     monthly = frozenset(match.monthly if match.row_cost == 1 else ())
-    requirement = replace(requirement, periods=periods, monthly=monthly)
-    return replace(requirement, keys=match.keys, row_cost=match.row_cost)
+    return replace(
+        requirement, periods=periods, monthly=monthly, keys=match.keys, row_cost=match.row_cost
+    )
 
 
 def _obstacle(error: Exception) -> NoMatch:

@@ -1,4 +1,4 @@
-"""An aggregate that can raise an error reads a rollup, and fails exactly if a scan does.
+"""An aggregate that can raise an error reads a rollup, and fails only for the selected rows.
 
 PostgreSQL's division fails for a zero only if the dividend is a number. With a joined divisor, that
 condition combines the dataset's columns with those of the joined table.
