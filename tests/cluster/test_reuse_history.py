@@ -269,7 +269,7 @@ class History:
         if len(keys.unique()) < len(keys):
             missing -= {kind for kind, name in ROLLUP_OF.items() if name == "regions"}
         if admin.find_dataset(self.cluster.view, self.sales).cold is ColdPolicy.ALLOW:
-            missing.discard("dictionary")  # It needs all shards in memory.
+            missing -= {"dictionary", "two counts"}  # A dictionary needs all shards in memory.
         if user == self._user:
             missing -= LEFT_JOINS
 

@@ -222,6 +222,13 @@ KINDS: Final = {
     ),
     "distinct": "SELECT count(DISTINCT customer) AS n FROM sales WHERE {when}",
     "dictionary": "SELECT count(DISTINCT login) AS n FROM sales WHERE {when}",
+    "two counts": (
+        "SELECT count(DISTINCT login) AS n, count(DISTINCT store) AS m FROM sales WHERE {when}"
+    ),
+    "quotient": (
+        "SELECT sum(CASE WHEN customer > 99 THEN 60 // (quantity - 1) END) AS n FROM sales "
+        "WHERE {when} AND quantity > 1"
+    ),
     "percentile": (
         "SELECT median(quantity) AS m, quantile_disc(quantity, 0.9) AS q FROM sales WHERE {when}"
     ),
@@ -275,8 +282,12 @@ PAGE_ROLLUPS: Final = tuple(
     for name, rest in {
         "kinds": "payload->>'kind'; count(*), avg(date_diff('minute', ts, shipped))",
         "customers": "; bitstring_agg(customer, 0, 499), count(customer)",
-        "logins": "; bitstring_agg(login)",
-        "quantities": "quantity, price > 12.5; first(price ORDER BY ts DESC)",
+        "logins": "; bitstring_agg(login), bitstring_agg(store, 0, 15)",
+        "quantities": (
+            "quantity, price > 12.5; first(price ORDER BY ts DESC), "
+            "sum(60 // nullif(quantity - 1, 0)) FILTER (WHERE customer > 99), "
+            "count(*) FILTER (WHERE CASE WHEN customer > 99 THEN quantity - 1 = 0 END)"
+        ),
         "regions": (
             'stores[store = store].region; sum(price), sum(price * "stores[store = store].area"), '
             'bitstring_agg("stores[store = store].area", 0, 99)'
@@ -297,6 +308,8 @@ ROLLUP_OF: Final = {
     "regrouped": "customers",
     "latest row": "quantities",
     "dictionary": "logins",
+    "two counts": "logins",
+    "quotient": "quantities",
     "percentile": "quantities",
     "attribute": "regions",
     "outer attribute": "regions",

@@ -16,8 +16,11 @@ from accel_dask.sql.types import INTEGER, Kind
 
 _ZERO: Final = number("0")
 _DIVISION_BY_ZERO: Final = Expression("//", (number("1"), _ZERO), type=INTEGER)
-_EAGER_OPERANDS: Final = {"CASE": 1, "coalesce": 1, "AND": 0, "OR": 0, "BETWEEN": 0, "IN": 0}
+_EAGER_OPERANDS: Final = {"coalesce": 1, "AND": 0, "OR": 0, "BETWEEN": 0, "IN": 0}
 """The number of leading operands that DuckDB always evaluates, for operators that can skip some."""
+
+_Path = tuple[tuple[Expression, bool], ...]
+"""The WHEN conditions that lead to a subexpression, and whether each of them is true there."""
 
 
 class Check(NamedTuple):
@@ -31,26 +34,40 @@ class Check(NamedTuple):
 def without_errors(node: Expression) -> tuple[Expression, list[Check]] | None:
     """Return the typed expression `node` with NULL in place of its errors, and their conditions.
 
-    Return None if no error can be removed. An error remains if it is in a branch that DuckDB
-    evaluates only for some rows, or if its condition is unknown, as that of an overflow is.
+    Return None if no error can be removed. An error remains if its condition is unknown, as that of
+    an overflow is, or if the rows for which DuckDB evaluates it are unknown, as inside AND. It also
+    remains in a branch of CASE that tests the failing operand, because that test is likely a guard.
 
     Raises:
         UnsupportedExpression: If a rollup cannot compute one of the new expressions.
     """
-    checks: dict[str, Check] = {}
+    checks: dict[tuple[str, _Path], Check] = {}
 
-    def visit(part: Expression, is_evaluated: bool) -> Expression:
+    def visit(part: Expression, path: _Path, is_evaluated: bool) -> Expression:
         eager = _EAGER_OPERANDS.get(part.operator, len(part.operands)) if is_evaluated else 0
-        operands = tuple(visit(one, n < eager) for n, one in enumerate(part.operands))
-        part = replace(part, operands=operands)
-        if not (_can_fail(part) and (is_evaluated or part.key in checks)):
+        operands: list[Expression] = []
+        for n, one in enumerate(part.operands):
+            tests = enumerate(operands[::2] if part.operator == "CASE" else ())
+            branch = tuple((test, n == 2 * arm + 1) for arm, test in tests)
+            operands.append(visit(one, path + branch, n < eager))
+        part = replace(part, operands=tuple(operands))
+        if not _can_fail(part):
             return part
-        checks[part.key], safe = _separated(part)
+        (condition, failure), safe = _separated(part)
+        if any((part.key, path[:n]) in checks for n in range(len(path) + 1)):
+            return safe
+        tested = {column.key for test, _ in path for column in test.columns}
+        if not is_evaluated or any(column.key in tested for column in operands[-1].columns):
+            return part
+        for test, is_true in reversed(dict.fromkeys(path)):
+            results = (condition, NULL) if is_true else (NULL, condition)
+            condition = Expression("CASE", (test, *results))
+        checks[part.key, path] = Check(condition, failure)
         return safe
 
     if not any(map(_can_fail, node.walk())):
         return None
-    argument = visit(node, True)
+    argument = visit(node, (), True)
     found = [Check(_typed(condition), failure) for condition, failure in checks.values()]
     return (_typed(argument), found) if found else None
 

@@ -6,13 +6,18 @@ condition combines the dataset's columns with those of the joined table.
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 
 import duckdb
 import pytest
-from planning_gateway import PlanningGateway, planning_gateway
+from batches import sample_size
+from planner_spread_world import ACME
+from planning_gateway import ADMIN, PlanningGateway, planning_gateway
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.model.access.roles import Grant, Role, TenantAccess
+from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.rollup.suggestions import bound_requirements
 from accel_dask.sql.frontends.raised_errors import raised_message
@@ -96,8 +101,16 @@ def test_required_rollup_gives_the_result_or_the_error_of_a_scan(
         ("sum(CASE WHEN amount / items IS NULL THEN 1 ELSE 0 END)", "division by zero"),
         ("avg(ln(items))", "cannot take logarithm of zero or less"),
         ("min(sqrt(items - 1))", "cannot take square root of a negative number"),
+        ("avg(price / items) FILTER (WHERE currency = 1)", "division by zero"),
+        ("sum(CASE WHEN currency = 1 THEN 0 ELSE amount / items END)", "division by zero"),
+        ("sum(CASE currency WHEN 1 THEN 7 / items WHEN 2 THEN 7 % items END)", "division by zero"),
+        ("avg(ln(items)) FILTER (WHERE amount > 3)", "cannot take logarithm of zero or less"),
         # These results do not depend on the rows in which the division would fail.
         ("avg(CASE WHEN items > 0 THEN amount / items END)", None),
+        ("avg(amount::float / items) FILTER (WHERE items > 0)", None),
+        ("avg(price / nullif(items, 0))", None),
+        ("sum(CASE WHEN currency = 3 THEN amount / items ELSE 1 END)", None),
+        ("sum(CASE WHEN currency < 9 THEN 1 WHEN amount > 0 THEN 7 / items END)", None),
         ("sum(coalesce(amount, amount / items))", None),
         ("sum(CASE WHEN items > 0 AND amount / items > 3 THEN 1 ELSE 0 END)", None),
         ("sum(currency / nullif(items, 0))", None),
@@ -128,3 +141,51 @@ def test_declared_quotient_needs_no_count_of_errors(
         plan = gateway.plan(sql)
         assert plan.datasets[0].rollup == "r", list(plan.rollups)
         assert outcome(gateway, plan) == outcome(scanning, scanning.plan(sql))
+
+
+def test_guarded_quotient_needs_no_count_of_errors(scanning: PlanningGateway) -> None:
+    sql = "SELECT sum(CASE WHEN items > 0 THEN price / items END) FROM sales"
+    assert "count(CASE" not in required_rollup(scanning.plan(sql, "postgres"))
+
+
+def test_hidden_rows_raise_no_error() -> None:
+    sql = "SELECT avg(price / items) FILTER (WHERE amount > 3) FROM sales"
+    grant = Grant(table="sales", where="items > 0")
+    access = TenantAccess.of([Role(tenant=ACME, name="some", grants=(grant,))], [])
+    user = Principal(user="ann", tenant=ACME, roles=("some",))
+    with planning_gateway(1, {}, access, **SITE) as gateway:
+        rollup = required_rollup(gateway.plan(sql, "postgres", user))
+        kind, value = outcome(gateway, gateway.plan(f"{sql} WHERE items > 0", "postgres"))
+    with planning_gateway(1, {"sales": [rollup]}, access, **SITE) as gateway:
+        restricted, full = (gateway.plan(sql, "postgres", one) for one in (user, ADMIN))
+        assert restricted.datasets[0].rollup == full.datasets[0].rollup == "r"
+        assert outcome(gateway, restricted) == (kind, pytest.approx(value, rel=1e-12))
+        assert outcome(gateway, full) == ("division by zero", 0)
+
+
+def random_branches(rng: random.Random, divide: str, depth: int) -> str:
+    """Return nested CASE expressions with quotients. Some of the conditions can be NULL."""
+    if depth == 0:
+        return rng.choice([f"currency {divide} items", "7 % items", f"price {divide} items", "2"])
+    tests = ["currency = 3", "amount > 9", "amount IS NULL", "price < 0", "currency < 9"]
+    first, second, third = (random_branches(rng, divide, rng.randrange(depth)) for _ in range(3))
+    one, other = rng.sample(tests, 2)
+    rest = rng.choice(["", f"ELSE {second}", f"WHEN {other} THEN {second} ELSE {third}"])
+    return f"CASE WHEN {one} THEN {first} {rest} END"
+
+
+@pytest.mark.property
+@pytest.mark.parametrize("seed", range(sample_size(60)))
+def test_random_branches_give_the_result_or_the_error_of_a_scan(
+    scanning: PlanningGateway, seed: int
+) -> None:
+    rng, (dialect, divide) = random.Random(seed), [("postgres", "/"), ("duckdb", "%")][seed % 2]
+    total = f"{rng.choice(['sum', 'avg', 'max'])}({random_branches(rng, divide, 2)})"
+    sql = f"SELECT coalesce({total}, -1) AS x FROM sales WHERE items >= {{}} AND currency IN ({{}})"
+    rollup = required_rollup(scanning.plan(sql.format(1, 1), dialect))
+    with planning_gateway(1, {"sales": [rollup]}, **SITE) as gateway:
+        for selected in (sql.format(n, keys) for n in "10" for keys in ("1, 2", "3")):
+            plan = gateway.plan(selected, dialect)
+            assert plan.datasets[0].rollup, list(plan.rollups)
+            kind, value = outcome(scanning, scanning.plan(selected, dialect))
+            assert outcome(gateway, plan) == (kind, pytest.approx(value, rel=1e-12)), selected
