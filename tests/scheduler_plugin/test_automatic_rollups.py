@@ -737,6 +737,31 @@ def local_sizes(version: str = "a") -> Sizes:
 
 
 @pytest.mark.parametrize(
+    ("keys", "dimensions", "bitmaps"),
+    [
+        (["customer, 0, 599999", "store, 0, 255"], [], ["customer, 0, 599999", "store, 0, 255"]),
+        (["customer, 0, 599999", "product"], [], ["customer, 0, 599999", "product"]),
+        (["customer, 0, 599999", "product, 0, 9999999"], [], ["customer, 0, 599999", "product"]),
+        (["customer", "product"], [], ["customer", "product"]),
+        (["customer", "store, 0, 255"], [], ["customer", "store, 0, 255"]),
+        (["product", "store, 0, 255"], ["product"], ["store, 0, 255"]),
+        (["product, 0, 1279", "country"], ["country"], ["product, 0, 1279"]),
+        (["store, 0, 255", "country"], ["country", "store"], []),
+    ],
+)
+def test_distinct_counts_of_one_tile_are_designed_together(
+    keys: list[str], dimensions: list[str], bitmaps: list[str]
+) -> None:
+    site = Site()
+    site.facts = replace(site.facts, sizes=local_sizes())
+    site.run([requirement(DAY, ", ".join(f"bitstring_agg({key})" for key in keys))], 8, cpu_ms=400)
+    (rollup,) = site.rollups
+    assert rollup.dimensions == (DAY, *dimensions)
+    stored = [one for one in rollup.measures if one.startswith("bitstring_agg")]
+    assert stored == [f"bitstring_agg({key})" for key in bitmaps]
+
+
+@pytest.mark.parametrize(
     ("dimensions", "is_local", "has_dictionary"),
     [(DAY, True, True), (DAY, False, False), ("", True, False)],
     ids=["by day", "spread", "small enough as a dimension"],

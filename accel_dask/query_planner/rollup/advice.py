@@ -121,6 +121,11 @@ class _Table:
     def with_best_counts(self, replan: Replan) -> _Table:
         """Replace the required dictionaries with dimensions, unless those would be too large."""
         route, required = self.route, self.required
+
+        def is_read(one: RollupRequirement) -> bool:
+            new, share = _declaration(route, one, ()), estimated_share(route, one)
+            return not refusal_of(self.plan, self.number, route, new, share, replan)
+
         plain = reduce(without_bitmap, with_dictionary(required.measures), required)
         inputs = {
             Dimension(column.value)
@@ -129,11 +134,8 @@ class _Table:
         }
         share = estimated_share(route, replace(plain, dimensions=plain.dimensions | inputs))
         is_local = len(route.shards) <= MAX_DICTIONARY_SHARDS and not route.cold_shards
-        if inputs and is_local and share > MAX_ESTIMATED_FRACTION:
-            new, share = _declaration(route, required, ()), estimated_share(route, required)
-            if not refusal_of(self.plan, self.number, route, new, share, replan):
-                return self
-        return replace(self, required=plain)
+        is_needed = inputs and is_local and (share > MAX_ESTIMATED_FRACTION or not is_read(plain))
+        return self if is_needed and is_read(required) else replace(self, required=plain)
 
     def why_missing(self, replan: Replan) -> str:
         """Return the reason, followed by the remedy."""

@@ -28,7 +28,7 @@ from accel_dask.model.datasets.rollup import (
 )
 from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.rollup_workload import Demand, RollupRequirement, merged, serves, serves_all
-from accel_dask.scheduler_plugin.advisor.sizes import Sizes
+from accel_dask.scheduler_plugin.advisor.sizes import MIN_SPEEDUP, Sizes
 
 CONSTANT_MS: Final = 1.0
 """The fixed part of a query's cost, which no rollup can save.
@@ -39,8 +39,6 @@ _MIN_SAVED_MS: Final = 0.3
 """A new rollup counts as useful for a query only if it saves at least this much time."""
 _EDGE_MS_PER_ROW: Final = 1e-5
 """The assumed cost of reading one row of an edge (a partly covered time bucket)."""
-_MIN_SPEEDUP: Final = 2
-"""A new rollup must make a query at least this many times cheaper, ignoring `CONSTANT_MS`."""
 _MIN_REFINEMENT: Final = 0.05
 """A rollup for queries that already read rollups must save this share of all remaining costs."""
 _MAX_WIDENED_FRACTION: Final = 0.05
@@ -115,7 +113,7 @@ class _Open(NamedTuple):
         """
         after = self.cost_ms(fraction, edge_ms)
         saved = self.now_ms - after
-        is_enough = after * _MIN_SPEEDUP <= self.now_ms and saved >= self.queries * _MIN_SAVED_MS
+        is_enough = after * MIN_SPEEDUP <= self.now_ms and saved >= self.queries * _MIN_SAVED_MS
         return saved if is_enough else 0.0
 
 
@@ -272,8 +270,7 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
 def _unserved(demand: Demand, sizes: Sizes) -> _Open:
     full_ms = demand.queries * max(0.0, demand.scan_ms - CONSTANT_MS)
     wanted = demand.requirement
-    row_cost = wanted.row_cost + sizes.bits(wanted.measures) / wanted.bits_per_row
-    return _Open(wanted, demand.queries, full_ms, full_ms, row_cost)
+    return _Open(wanted, demand.queries, full_ms, full_ms, sizes.row_cost(wanted))
 
 
 def _usable(one: _Open, rollups: Sequence[Available], sizes: Sizes) -> list[tuple[float, int]]:
@@ -407,7 +404,7 @@ def _filled(
             and joins.issuperset(joins_of(chain(*map(attributes_in, wider - measures))))
         ):
             size = sizes.bytes(fraction, len(dimensions), wider)
-            is_similar = sizes.fraction(requirement.dimensions) * _MIN_SPEEDUP >= fraction
+            is_similar = sizes.fraction(requirement.dimensions) * MIN_SPEEDUP >= fraction
             if is_similar or size <= min(limits.spare_bytes, limits.bytes):
                 measures = wider
     return Proposal(

@@ -14,7 +14,13 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import attribute_of, unquoted
 from accel_dask.model.datasets.epoch import Epoch
-from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, dictionary_size, with_dictionary
+from accel_dask.model.datasets.measures.bitmaps import (
+    BITMAP,
+    HASHED_BITS_PER_ROW,
+    bitmaps_in,
+    dictionary_size,
+    with_dictionary,
+)
 from accel_dask.model.datasets.rollup import Dimension, is_dimension_type
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
@@ -30,6 +36,8 @@ from accel_dask.scheduler_plugin.advisor.attributes import DimensionTables, dime
 from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of, spans_of
 from accel_dask.sql.types import Type
 
+MIN_SPEEDUP: Final = 2
+"""A new rollup must make a query at least this many times cheaper, ignoring its fixed cost."""
 _SAMPLED_SHARDS: Final = 16
 _FILE_BYTES: Final = 64 * 1024
 """The approximate size of a rollup file without rows."""
@@ -42,6 +50,8 @@ _FEW_VALUES: Final = 100
 """Such a column is counted as a dimension, so that its rollup can serve other queries too."""
 _SPARSE_BITS: Final = 100
 """A bitmap that has this many bits for each value is larger than a row for each value."""
+_MAX_COUNT_FORMS: Final = 81
+"""The most combinations that are kept for the distinct counts of one SELECT."""
 _MIN_KEY_FRACTION: Final = 0.01
 """A column might identify an entity such as a visit if it has this many values for each row."""
 _KEY_MARGIN: Final = 1.1
@@ -161,17 +171,42 @@ class Sizes:
         return self.fraction(dimensions) <= MAX_ESTIMATED_FRACTION
 
     def with_best_counts(self, requirement: RollupRequirement) -> RollupRequirement:
-        """Replace each bitmap with dimensions, unless it is the better way to count its values."""
-        for measure, bitmap in bitmaps_in(requirement.measures).items():
-            plain, counted = without_bitmap(requirement, measure), dimensions_for(bitmap.argument)
-            if bitmap.values:
-                few = max(_FEW_VALUES, len(bitmap.values) / _SPARSE_BITS)
-                is_better = any(self._values(one, counted) > few for one in self.profiles)
-            else:  # A dictionary is the last resort, because each publish invalidates it.
-                is_needed = not self._is_small(plain.dimensions)
-                is_better = is_needed and self.tables.own is not None
-            requirement = requirement if is_better else plain
-        return requirement
+        """Choose dimensions, a bitmap or a dictionary for each distinct count of `requirement`.
+
+        The counts are chosen together, because a dimension for one of them multiplies the bitmaps
+        of the others. A dictionary is the last resort, because each publish invalidates it.
+        """
+
+        def rank(one: RollupRequirement) -> tuple[float, int]:
+            fraction = self.fraction(one.dimensions)
+            cost = fraction * self.row_cost(one) if bitmaps_in(one.measures) else fraction
+            is_useful = self._is_small(one.dimensions) and cost * MIN_SPEEDUP <= 1
+            return 0 if is_useful else cost, len(with_dictionary(one.measures))
+
+        options = [requirement]
+        for measure in bitmaps_in(requirement.measures):
+            forms = [form for one in options for form in self._count_forms(one, measure)]
+            options = forms if len(forms) <= _MAX_COUNT_FORMS else [min(forms, key=rank)]
+        return min(options, key=rank) if options[1:] else options[0]
+
+    def _count_forms(self, requirement: RollupRequirement, measure: str) -> list[RollupRequirement]:
+        """Return `requirement` with each possible form of its bitmap `measure`, the best first."""
+        argument, bits = bitmaps_in(requirement.measures)[measure]
+        few, counted = max(_FEW_VALUES, len(bits) / _SPARSE_BITS), dimensions_for(argument)
+        if bits and any(self._values(one, counted) > few for one in self.profiles):
+            return [requirement]
+        forms = [without_bitmap(requirement, measure)]
+        if bits and self.profiles:
+            forms.append(requirement)
+        if self.tables.own is not None:
+            measures = requirement.measures - {measure} | {f"{BITMAP}({argument})"}
+            per_row = max(requirement.bits_per_row, HASHED_BITS_PER_ROW)
+            forms.append(replace(requirement, measures=measures, bits_per_row=per_row))
+        return forms
+
+    def row_cost(self, requirement: RollupRequirement) -> float:
+        """Estimate the cost of one row of a rollup, relative to one row of the dataset."""
+        return requirement.row_cost + self.bits(requirement.measures) / requirement.bits_per_row
 
     def bits(self, measures: frozenset[str]) -> int:
         """Estimate the total length of the bitmaps among `measures`."""

@@ -230,3 +230,11 @@ def test_either_form_of_a_distinct_count_is_reported_as_being_built(key: str, fo
     dataset = make_dataset(rollups=(parse_rollup(f"keys: {form.format(key)}"),))
     sentence = advice_on_keys(f"select count(distinct {key}) from events", RollupStatus(dataset))
     assert "keys is still being built" in sentence
+
+
+def test_a_dictionary_is_suggested_if_a_dimension_would_multiply_another_bitmap() -> None:
+    sql = "SELECT count(DISTINCT id) AS a, count(DISTINCT note) AS b FROM sales GROUP BY sold"
+    rows = "SELECT i // 4000 AS sold, i % 9000 AS id, 'n' || i % 199 AS note FROM range(20000) t(i)"
+    site = {"tables": {"sales": (rows, "0")}, "replicated": set(), "counts_values": True}
+    with planning_gateway(1, {}, **site) as gateway:
+        assert "bitstring_agg(note)" in explained(gateway, sql, "duckdb")
