@@ -406,6 +406,31 @@ def test_failing_expression_does_not_block_other_measures() -> None:
     assert (len(site.serving(good)), site.serving(bad)) == (1, [])
 
 
+def run_with_failing(site: Site, tiles: list[RollupRequirement], bad: str, minutes: int) -> int:
+    """Run `tiles` while each rollup with the measure `bad` fails. Return the number of failures."""
+    for _ in range(minutes):
+        site.run(tiles, seconds=60, cpu_ms=400)
+        failed = [one.name for one in site.rollups if bad in one.measures]
+        built = {name: size for name, size in site.facts.built.items() if name not in failed}
+        missing = dict.fromkeys(failed, MissingCause.FAILED)
+        site.facts = replace(site.facts, built=built, missing=missing)
+    return sum(bad in one.measures for one in site.builds)
+
+
+@pytest.mark.parametrize("bad", range(2, 7))
+def test_tiles_that_shared_a_failed_build_get_a_rollup_soon(bad: int) -> None:
+    site, tiles = Site(), {n: requirement("store", f"avg(price * {n})") for n in range(2, 7)}
+    assert run_with_failing(site, [*tiles.values()], f"sum(price * {bad})", minutes=90) <= 5
+    assert [n for n, tile in tiles.items() if not site.serving(tile)] == [bad]
+
+
+def test_retries_of_a_failing_rollup_become_rare() -> None:
+    site, bad = Site(), requirement("store", "sum(price * 2)")
+    cheap = RequirementCount(requirement("store", "sum(price * 3)"), 9000, 9000, 9000)
+    decided(site, cheap)
+    assert 1 < run_with_failing(site, [bad], "sum(price * 2)", minutes=12 * 60) <= 9
+
+
 def test_publish_that_needs_the_memory_drops_nothing() -> None:
     site = Site()
     site.run(TILES, steps=10)

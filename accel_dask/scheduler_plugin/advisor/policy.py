@@ -91,6 +91,7 @@ _MAX_REBUILDS: Final = 3
 """After this many consecutive earlier changes, rollups store the table's key instead."""
 _MAX_MISSED: Final = 100
 _REJECTION_NS: Final = 6 * 3600 * _SECOND
+_FAILED: Final = "its build failed"
 _MAX_STEPS: Final = 8
 """The maximum number of rollups that are designed in one decision."""
 _MAX_BATCH_MS: Final = 20_000
@@ -285,8 +286,7 @@ class _Choice:
                 if not facts.is_changing:  # A publish needs the memory only temporarily.
                     self._drop(one, "it does not fit in the tenant's memory", rejection)
             elif cause is not None:
-                suspects = self._suspects(one.rollup)
-                self._drop(one, "its build failed", replace(rejection, suspects=suspects))
+                self._drop(one, _FAILED, self._with_suspects(rejection))
             elif not one.is_built and self._now_ns - one.since_ns > _BUILD_TIMEOUT_NS:
                 self._drop(one, "it was not built in time", rejection)
             elif one.fraction > _MAX_BUILT_FRACTION:
@@ -542,20 +542,32 @@ class _Choice:
         )
         return argument.strip('"') in self._plain_arguments
 
-    def _suspects(self, rollup: Rollup) -> frozenset[str]:
-        """Return the measures and dimensions to leave out after the build of `rollup` has failed.
+    def _with_suspects(self, rejection: Rejection) -> Rejection:
+        """Add the measures and dimensions to leave out after the build of a rollup has failed.
 
         An expression can make a build fail, for example by overflowing. Any expression that is not
-        already part of a built rollup could be the cause. Return the half of these expressions that
-        queries use least. If the next build fails too, the rest is halved again, so the failing
-        expression is excluded after a few attempts.
+        already part of a built rollup could be the cause. Leave out the half of these expressions
+        that queries use least. If the next build fails too, the rest is halved again.
+
+        Expressions that the same queries need, such as the sum and the count of an average, stay
+        together. The omitted half can include harmless ones, so it is tried again after a delay
+        that doubles with each recent failure.
         """
+        rollup, groups = rejection.rollup, dict[tuple[Demand, ...], list[str]]()
         proven = {text for other in self._built for text in (*other.dimensions, *other.measures)}
         formulas = [one for one in rollup.measures if not self._is_plain(one)]
         formulas += filter(is_expression, rollup.dimensions)
-        unproven = [one for one in formulas if one not in proven]
-        unproven.sort(key=self._uses().__getitem__)
-        return frozenset(unproven[: (len(unproven) + 1) // 2])
+        needs = {one: one.requirement.formulas for one in self._demands}
+        for text in sorted({*formulas} - proven):
+            groups.setdefault(tuple(one for one in needs if text in needs[one]), []).append(text)
+        parts = [groups[key] for key in sorted(groups, key=lambda x: sum(d.queries for d in x))]
+        if len(parts) == 1:
+            parts = [[text] for text in formulas if text not in proven]
+        elif parts:
+            recent = (d for d in self.ledger.decisions if d.at_ns > self._now_ns - _REJECTION_NS)
+            delay_ns = BUILD_INTERVAL_NS << sum(one.because.endswith(_FAILED) for one in recent)
+            rejection = replace(rejection, until_ns=self._now_ns + min(delay_ns, _REJECTION_NS))
+        return replace(rejection, suspects=frozenset().union(*parts[: (len(parts) + 1) // 2]))
 
     def _drop(self, one: Chosen, because: str, rejection: Rejection | None = None) -> None:
         self.ledger = replace(
