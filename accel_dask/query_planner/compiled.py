@@ -329,6 +329,7 @@ class CompiledQuery:
             reasons=Notes(reasons),
             routes=tuple(map(routes.__getitem__, self._first_tables)),
             rollups=Notes(rollups),
+            kept_tables=found.tables,
             rollup_tables=[*map(found.tables.__getitem__, found.chosen)],
             misses={found.tables[number]: miss for number, miss in found.misses.items()},
             not_repeatable=self._not_repeatable,

@@ -267,6 +267,8 @@ class QueryPlan:
     """The type of the column that each parameter is compared with, or '' where it is unknown."""
     rollups: Sequence[str] = ()
     """Notes that say which rollups are used, and why other tables read none of theirs."""
+    kept_tables: Sequence[int] = field(default=(), repr=False, compare=False)
+    """The indexes of the tables of `statement`, except those whose join a rollup replaces."""
     rollup_tables: Collection[int] = field(default=(), repr=False, compare=False)
     """The indexes of the tables of `statement` that are read from a rollup."""
     misses: Mapping[int, Miss] = field(default_factory=dict, repr=False, compare=False)

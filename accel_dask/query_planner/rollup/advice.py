@@ -73,7 +73,7 @@ def why_no_rollup(
 ) -> str:
     """Return the sentence for the largest table whose rows the plan reads, or '' if there is none.
 
-    A table is ignored if its SELECT reads a rollup of another table.
+    A table is ignored if its SELECT reads a rollup of another table, or if a rollup replaces it.
     """
     names = plan.statement
     if names is None:
@@ -82,7 +82,7 @@ def why_no_rollup(
     routes = [current[scan.route.dataset_id] for scan in names.scans.values()]
     selects = [own_select(table.node) for table in names.parsed.tables]
     served = {id(selects[number]) for number in plan.rollup_tables}
-    scanned = [number for number, select in enumerate(selects) if id(select) not in served]
+    scanned = [number for number in plan.kept_tables if id(selects[number]) not in served]
     if not scanned:
         return ""
     number = max(scanned, key=lambda number: _rows(routes[number]))

@@ -238,3 +238,15 @@ def test_a_dictionary_is_suggested_if_a_dimension_would_multiply_another_bitmap(
     site = {"tables": {"sales": (rows, "0")}, "replicated": set(), "counts_values": True}
     with planning_gateway(1, {}, **site) as gateway:
         assert "bitstring_agg(note)" in explained(gateway, sql, "duckdb")
+
+
+@pytest.mark.parametrize("test", ["EXISTS", "NOT EXISTS"])
+def test_a_subquery_that_a_rollup_replaces_is_not_reported(test: str) -> None:
+    sql = (
+        f"SELECT count(*) FROM sales s WHERE {test} (SELECT 1 FROM products p "
+        "WHERE p.product = s.product AND NOT (sold BETWEEN '2024-02-01' AND '2024-02-09'))"
+    )
+    rollup = "r: sold, products[product = product]; count(*)"
+    with planning_gateway(1, {"sales": [rollup]}) as gateway:
+        assert gateway.plan(sql).rollup_tables
+        assert explained(gateway, sql, "duckdb") == ""
