@@ -59,6 +59,7 @@ from accel_dask.scheduler_plugin.reconcile import Reconciler, fail_epoch
 from accel_dask.scheduler_plugin.round import Round
 from accel_dask.scheduler_plugin.store_cleanup import StoreCleanup
 from accel_dask.system.health import ProcessHealth, why_stuck
+from accel_dask.system.logs import RepeatedErrorFilter
 
 logger = logging.getLogger(__name__)
 
@@ -242,6 +243,10 @@ class Controller:
         return time.monotonic() - self._progress < self.hang_seconds()
 
     def _run(self) -> None:
+        # A persistent failure recurs in every round, also if it is logged as a violated invariant.
+        loggers, repeats = (logger, logging.getLogger(AccelError.__module__)), RepeatedErrorFilter()
+        for one in loggers:
+            one.addFilter(repeats)
         while not self._closing.is_set():
             self._wake.clear()
             try:
@@ -256,6 +261,8 @@ class Controller:
                 self._slow_until = time.monotonic() + _SLOW_ROUND_MEMORY_SECONDS
             self._progress = time.monotonic()
             self._wake.wait(self._settings.master.tick_seconds)
+        for one in loggers:
+            one.removeFilter(repeats)
 
     def _lead(self, token: FencingToken | None, view: ClusterView) -> bool:
         """Update the leadership state, and return whether this master can make decisions on `view`.

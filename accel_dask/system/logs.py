@@ -7,8 +7,9 @@ import logging
 import os
 import sys
 import threading
+import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime
@@ -43,6 +44,9 @@ _LIBRARY_LEVELS: Final = {
 Most are Dask's defaults. sqlglot is included because its warnings can contain SQL text.
 """
 _FRAMES: Final = 50
+_REPEAT_SECONDS: Final = 600
+_MAX_REPEATED: Final = 1000
+"""The number of recent errors whose repetitions are recognized."""
 
 
 class _Record(logging.LogRecord):
@@ -100,6 +104,26 @@ class _JsonFormatter(_TextFormatter):
         if record.exc_info and record.exc_info[1] is not None:
             line["exception"] = without_signatures(self.formatException(record.exc_info))
         return json.dumps(line, default=str)
+
+
+class RepeatedErrorFilter(logging.Filter):
+    """A filter that passes an identical error at most once in ten minutes."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        super().__init__()
+        self._clock = clock
+        self._logged_at: dict[tuple[str, str], float] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.levelno < logging.ERROR:
+            return True
+        error = record.exc_info and record.exc_info[1]
+        now, key = self._clock(), (record.getMessage(), repr(error))
+        if key in self._logged_at and now - self._logged_at[key] < _REPEAT_SECONDS:
+            return False
+        # Replace the dictionary instead of changing it, because any thread can log.
+        self._logged_at = dict([*self._logged_at.items(), (key, now)][-_MAX_REPEATED:])
+        return True
 
 
 def redact_logs() -> None:

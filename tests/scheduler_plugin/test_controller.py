@@ -44,7 +44,7 @@ from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorSt
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.scheduler_plugin import controller, jobs
+from accel_dask.scheduler_plugin import controller, jobs, reconcile
 from accel_dask.scheduler_plugin.benefit.balancer import Balancer
 from accel_dask.scheduler_plugin.controller import Controller, Load
 from accel_dask.scheduler_plugin.epochs import requests
@@ -395,6 +395,30 @@ def test_connector_bug_is_reported_without_details(
     reason = view.epochs_of(FLIGHTS.dataset_id)[0].reason
     assert fault.__name__ in reason
     assert "secret" not in reason
+
+
+@pytest.mark.violates("raised ZeroDivisionError")
+@pytest.mark.parametrize(
+    ("owner", "name"), [(reconcile, "_dataset_commits"), (Controller, "_move_replicas")]
+)
+@pytest.mark.usefixtures("master")
+def test_persistent_failure_is_logged_once(
+    bench: Bench,
+    owner: object,
+    name: str,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    calls = []
+
+    def fail(*_: object) -> None:
+        calls.append(name)
+        raise ZeroDivisionError
+
+    monkeypatch.setattr(owner, name, fail)
+    bench.publish(FLIGHTS, "n1")
+    wait_until(lambda: len(calls) > 4)
+    assert [one.levelname for one in caplog.records].count("ERROR") == 1
 
 
 def test_slow_source_does_not_block_other_datasets(bench: Bench, master: Controller) -> None:

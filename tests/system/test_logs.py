@@ -15,7 +15,7 @@ from free_ports import free_port
 from obstore.store import AzureStore, S3Store
 
 from accel_dask.errors import SourceUnavailable
-from accel_dask.system.logs import redact_logs
+from accel_dask.system.logs import RepeatedErrorFilter, redact_logs
 
 
 @pytest.fixture
@@ -64,3 +64,15 @@ def test_signatures_are_removed_from_logs_and_errors(written: io.StringIO, kind:
         assert f"?{name}=" not in text
         assert f"&{name}=" not in text
         assert values[0] not in text or len(values[0]) < 9
+
+
+def test_identical_error_is_logged_once_in_ten_minutes(caplog: pytest.LogCaptureFixture) -> None:
+    logger, now = logging.getLogger(f"{__name__}.repeated"), [0.0]
+    logger.filters = [RepeatedErrorFilter(lambda: now[0])]
+    for now[0] in 0, 1, 599, 600, 601:
+        logger.warning("warning")
+        for key in "ab":
+            logger.error("failed", exc_info=KeyError(key))
+    assert caplog.messages.count("warning") == 5
+    errors = [one.exc_info[1].args[0] for one in caplog.records if one.exc_info]
+    assert errors == [*"abab"]
