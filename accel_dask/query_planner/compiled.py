@@ -291,7 +291,6 @@ class CompiledQuery:
             raise NeedsWholeStatement
         printer = query.printer(chosen, compile_lock)
         run = Run(own.printed(), scans, datasets, [*map(shard_ids, scans)], filtered)
-        values = run.values if query is self else arguments.printed()
         is_scan = context.use_rollups and not chosen and assignment.spread is None
         eager = self._eager.printer(scans, own, compile_lock) if is_scan else None
         try:
@@ -336,7 +335,9 @@ class CompiledQuery:
             statement=examined._bound,  # noqa: SLF001 - the same class
             values=arguments.values,
             filtered=frozenset([one for _, found, _ in arguments.filters for one in found.columns]),
-            candidate=self._tiles.candidate(printer, run, values, assignment, context),
+            candidate=self._tiles.candidate(
+                printer, run, own, (pruned, arguments), assignment, context
+            ),
         )
 
     def _plan_with_statistics(

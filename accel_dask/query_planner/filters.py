@@ -11,8 +11,8 @@ after their subqueries have been pulled up. Both must have become a SELECT from 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import count
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import count, starmap
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -27,7 +27,7 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import is_simple_in_filter
 from accel_dask.sql.functions.table import SESSION_WORDS
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
-from accel_dask.sql.nodes import clauses_of, conditions_of, conjuncts_of
+from accel_dask.sql.nodes import clauses_of, conditions_of, conjuncts_of, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.optional_filters import has_optional_filters
 from accel_dask.sql.rewrites.pull_up import required_span
@@ -47,6 +47,8 @@ class Filter(NamedTuple):
     """A compiled conjunct that can be added to any tile with the same FROM clause."""
 
     sql: SqlTemplate
+    by_position: SqlTemplate
+    """The SQL without outer parentheses, and with `column_by_position` for each column."""
     pruning: Pruning
     columns: tuple[tuple[int, str], ...]
     """The index of the table and the name of each column that it reads."""
@@ -64,14 +66,38 @@ class Filter(NamedTuple):
 
     def moved(self, places: Mapping[tuple[int, str], tuple[int, str]], target: Names) -> Filter:
         """Return the filter for the statement `target`, which has the columns at other `places`."""
-        condition, tables = self.condition, target.parsed.tables
-        columns, edits = tuple(map(places.__getitem__, self.columns)), []
-        for node, (table, name) in zip(condition.find_all(exp.Column), columns, strict=True):
-            start, end = required_span(node)
-            sql = f"{quoted(tables[table].node.alias_or_name)}.{quoted(name)}"
-            edits.append(Edit(start=start, end=end, replacement=sql))
-        text = SplicedText(self.names.parsed, edits).cut(*required_span(condition))
-        return self._replace(sql=SqlTemplate.parse(text), columns=columns)
+        columns, tables = tuple(map(places.__getitem__, self.columns)), target.parsed.tables
+        own = [f"{quoted(tables[n].node.alias_or_name)}.{quoted(name)}" for n, name in columns]
+        return self._replace(
+            sql=_with_columns(self.condition, self.names, own),
+            by_position=_by_position(self.condition, self.names, columns),
+            columns=columns,
+        )
+
+
+def table_by_position(table: int) -> str:
+    """Return the alias that a shared scan gives the table with the index `table`."""
+    return f"accel_table_{table}"
+
+
+def column_by_position(table: int, name: str) -> str:
+    """Return the SQL with which a shared scan refers to a column."""
+    return f"{table_by_position(table)}.{quoted(folded(name))}"
+
+
+def _by_position(
+    condition: exp.Expr, names: Names, columns: Iterable[tuple[int, str]]
+) -> SqlTemplate:
+    return _with_columns(unparenthesized(condition), names, starmap(column_by_position, columns))
+
+
+def _with_columns(condition: exp.Expr, names: Names, columns: Iterable[str]) -> SqlTemplate:
+    """Return `condition` with the SQL in `columns` for its column references."""
+    spans = map(required_span, condition.find_all(exp.Column))
+    edits = [
+        Edit(start=a, end=b, replacement=sql) for (a, b), sql in zip(spans, columns, strict=True)
+    ]
+    return SqlTemplate.parse(SplicedText(names.parsed, edits).cut(*required_span(condition)))
 
 
 class Place(NamedTuple):
@@ -175,10 +201,15 @@ def filter_of(names: Names) -> Filter | None:
     text, tables, columns = SplicedText(parsed, ()), list(names.scans.values()), []
     for node in condition.find_all(exp.Column):
         found = _column_of(node, select, names)
-        if found is None or node.db or Type.of(found[1].type).kind not in _KINDS:
+        if (
+            found is None
+            or node.db
+            or not text.span(node)
+            or Type.of(found[1].type).kind not in _KINDS
+        ):
             return None
         columns.append((tables.index(found[0]), found[1].name))
-    span, sources = text.span(condition), _sources(select, names)
+    span, sources = text.span(condition), sources_of(select, names)
     if span is None or not columns or not sources:
         return None
     if has_optional_filters(parsed):  # They are removed from the tile.
@@ -188,10 +219,11 @@ def filter_of(names: Names) -> Filter | None:
     sql, own = SqlTemplate.parse(text.cut(*span)), {*map(id, condition.walk())}
     filters = tuple(one for one in names.bindings.filters if id(one.expression) in own)
     pruning = Pruning(names.bindings._replace(filters=filters), [x.node for x in parsed.tables])
-    return Filter(sql, pruning, tuple(columns), names, condition, sources)
+    by_position = _by_position(condition, names, columns)
+    return Filter(sql, by_position, pruning, tuple(columns), names, condition, sources)
 
 
-def _sources(select: exp.Select, names: Names) -> Sources:
+def sources_of(select: exp.Select, names: Names) -> Sources:
     """Return the tables of `select`, or none unless they are exactly those of the statement."""
     nodes, tables = [one.this for one in clauses_of(select, "from_", "joins")], names.parsed.tables
     # A filter identifies a table by its index, and prunes only a CTE that is read once.
@@ -238,5 +270,5 @@ def filter_places(names: Names) -> Iterator[tuple[int | None, Sources]]:
         return
     # A filter has replaced a word such as `user` with its value, but an alias takes precedence.
     aliases = SelectScope(select, names).aliases if select is parsed.tree else parsed.identifiers
-    if SESSION_WORDS.isdisjoint(aliases) and (sources := _sources(select, names)):
+    if SESSION_WORDS.isdisjoint(aliases) and (sources := sources_of(select, names)):
         yield from ((parameter_of(one), sources) for one in conjuncts_of(where.this))

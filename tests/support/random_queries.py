@@ -184,6 +184,13 @@ def as_loaded(engine: duckdb.DuckDBPyConnection, world: World) -> None:
 
 
 @dataclass(frozen=True, slots=True)
+class RandomPage:
+    queries: list[RandomQuery]
+    conditions: list[str]
+    """Further conditions that a query can add to its WHERE clause."""
+
+
+@dataclass(frozen=True, slots=True)
 class RandomQuery:
     sql: str
     order: tuple[int, ...] | None
@@ -288,7 +295,7 @@ class QueryWriter:
             sql += self._limit()
         return RandomQuery(sql, columns)
 
-    def page(self, tiles: int) -> list[RandomQuery]:
+    def page(self, tiles: int) -> RandomPage:
         """Return aggregating queries with one FROM clause, and one WHERE clause with `{marker}`."""
         choose, source = self._choose, self.source(0)
         where = self._where(source, 0).replace(" WHERE ", " WHERE (", 1)
@@ -309,7 +316,8 @@ class QueryWriter:
                 columns = tuple(range(choose.integer(0, count)))
                 order = self._order(columns) if columns else ""
                 queries.append(RandomQuery(selected.sql + order, columns or None))
-        return queries
+        others = (self._where(source, 0).removeprefix(" WHERE ") for _ in range(3))
+        return RandomPage(queries, [*filter(None, others)])
 
     def _with_ties(self, sql: str, by: int, count: int) -> RandomQuery:
         """Return a limited query with ties, which must be broken by the remaining columns."""

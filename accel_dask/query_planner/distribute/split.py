@@ -124,7 +124,9 @@ class Printer:
         if self._rejection:
             raise RewriteRejected(self._rejection)
         try:
-            names = _edited(self._names, self._edits, (scan.route for scan in scans), context)
+            names = with_edits_applied(
+                self._names, self._edits, (scan.route for scan in scans), context
+            )
         except QueryError as error:
             self._rejection = str(error)
             raise RewriteRejected(self._rejection) from error
@@ -138,7 +140,7 @@ def overlap(edits: Sequence[Edit], others: Sequence[Edit]) -> bool:
     return any(a.start < b.end and b.start < a.end for a in edits for b in others)
 
 
-def _edited(
+def with_edits_applied(
     names: Names, edits: Sequence[Edit], routes: Iterable[DatasetRoute], context: PlanContext
 ) -> Names:
     """Apply `edits`, which must keep the statement's tables, and bind the result.
@@ -157,7 +159,7 @@ def distributable(names: Names, context: PlanContext) -> Names:
     for edits_of in (alias_edits, summary_edits):
         if edits := [*edits_of(names)]:
             with suppress(QueryError):  # The longer statement can exceed a limit of the gate.
-                edited = _edited(names, edits, routes, context)
+                edited = with_edits_applied(names, edits, routes, context)
                 names = edited if len(edited.parsed.series) == len(names.parsed.series) else names
     return names
 

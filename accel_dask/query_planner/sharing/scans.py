@@ -4,12 +4,14 @@ The statement groups the source once, by the keys of all tiles. It then merges t
 tile's set of keys. Doing so for the rows themselves would be slower than separate statements.
 DuckDB computes every value, including a key for sorting, so the gateway only has to select a tile's
 rows and compare bytes.
+
+The conditions that only some tiles have become Boolean keys, by which those tiles select groups.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -19,12 +21,12 @@ from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
 from accel_dask.query_planner.distribute.templates import Run
 from accel_dask.query_planner.plan import Fragment
 from accel_dask.query_planner.prune.outliers import typical_range
+from accel_dask.query_planner.sharing.results import SET
 from accel_dask.query_planner.sharing.tiles import KeyColumn, Tile
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.constants import SECOND
 from accel_dask.sql.printers.duckdb import restore_parameters
 
-_SET: Final = "accel_set"
 _MAX_TILES: Final = 32
 _MAX_KEYS: Final = 16
 _FEW_GROUPS: Final = 30_000
@@ -32,6 +34,23 @@ _FEW_GROUPS: Final = 30_000
 _MAX_GROUPS: Final = 500_000
 _ROWS_PER_GROUP: Final = 8
 """With more than `_FEW_GROUPS`, a scan is shared only if its groups have this many rows."""
+_FEW_ROWS: Final = 300_000
+"""Grouping this many rows that a tile does not need costs less than a separate statement."""
+
+_Groups = tuple[frozenset[str], frozenset[str]]
+"""A `Tile.grouping` and the `Tile.conditions`."""
+
+
+class GroupingSet(Struct, frozen=True):
+    """The rows of a shared scan's result that belong to the tiles with the same `_Groups`."""
+
+    number: int
+    """The value of the first result column."""
+    keys: frozenset[str]
+    test: str
+    """The Boolean key that selects the rows of these tiles, or '' if they need all rows."""
+    outputs: set[str]
+    """The `Tile.outputs` that are computed for these rows."""
 
 
 class SharedScan(Struct, frozen=True):
@@ -39,29 +58,41 @@ class SharedScan(Struct, frozen=True):
 
     fragment: Fragment
     tiles: int
-    sets: Mapping[frozenset[str], int]
-    """For each `Tile.grouping`, the value of the first result column in its rows."""
+    sets: Mapping[_Groups, GroupingSet]
     columns: Mapping[str, int]
     """The index of the result column of each expression in `Tile.outputs`."""
 
     def covers(self, tile: Tile) -> bool:
         """Return whether the result has all rows and columns of a `tile` with the same source."""
-        return tile.grouping in self.sets and all(map(self.columns.__contains__, tile.outputs))
+        found = self.sets.get((tile.grouping, tile.conditions))
+        return found is not None and found.outputs.issuperset(tile.outputs)
 
 
-def is_worth_sharing(tiles: Sequence[Tile], run: Run) -> bool:
-    """Return whether statistics predict that the last tile should join the scan of the others."""
-    if len(tiles) > _MAX_TILES or len({name for tile in tiles for name in tile.keys}) > _MAX_KEYS:
+def is_worth_sharing(tiles: Sequence[Tile], run: Run, selectivity: Callable[[], float]) -> bool:
+    """Return whether statistics predict that the last tile should join the scan of the others.
+
+    `selectivity` estimates the fraction of the rows that the page's conditions select.
+    """
+    variants = len({tile.conditions for tile in tiles})
+    keys = len({name for tile in tiles for name in tile.keys}) + variants - 1
+    if len(tiles) > _MAX_TILES or keys > _MAX_KEYS:
+        return False
+    if variants > 1 and max(map(_stored_rows, run.scans)) * selectivity() > _FEW_ROWS:
         return False
     rows = max(scan.route.shards[_largest_shard(scan)].rows or 0 for scan in run.scans)
-    if rows <= _FEW_GROUPS:
-        return True
     *others, added = [tile.template.key_columns for tile in tiles]
-    if not added or added in others:
+    if rows <= _FEW_GROUPS or not added or added in others:
         return True
-    limit = max(_FEW_GROUPS, min(rows / _ROWS_PER_GROUP, _MAX_GROUPS))
+    limit = max(_FEW_GROUPS, min(rows / _ROWS_PER_GROUP, _MAX_GROUPS)) / variants
     # The groups of each single tile are sent to the gateway.
-    return _groups(added, run) <= _FEW_GROUPS and _groups(added.union(*others), run) <= limit
+    if _groups(added, run) <= _FEW_GROUPS and _groups(added.union(*others), run) <= limit:
+        return True
+    return max(scan.rows or math.inf for scan in run.scans) * selectivity() <= _FEW_GROUPS
+
+
+def _stored_rows(scan: Scan) -> int:
+    """Return the rows in the shards or rollup files of `scan`, without those of its edges."""
+    return sum([scan.route.shards[index].rows or 0 for index in scan.shards])
 
 
 def _largest_shard(scan: Scan) -> int:
@@ -99,43 +130,66 @@ def shared_scan(tiles: Sequence[Tile], run: Run, alone: Fragment) -> SharedScan:
     """
     keys = {name: sql for tile in tiles for name, sql in tile.keys.items()}
     partials = {name: sql for tile in tiles for name, sql in tile.partials.items()}
-    sets = {one: n for n, one in enumerate(dict.fromkeys([tile.grouping for tile in tiles]))}
-    outputs = dict.fromkeys([sql for tile in tiles for sql in tile.outputs])
-    read = {table: [*names] for table, names in run.filtered.items()}
-    for table, names in (both for tile in tiles for both in tile.template.columns.items()):
-        read.setdefault(table, []).extend(names)
+    common = frozenset.intersection(*[tile.conditions for tile in tiles])
+    sets: dict[_Groups, GroupingSet] = {}
+    tests: dict[str, str] = {}
+    read: dict[int, list[str]] = {}
+    for tile in sorted(tiles, key=lambda tile: bool(tile.grouping)):
+        own = _conjunction(tile.conditions - common)
+        test = own and tests.setdefault(own, f"accel_test_{len(tests)}")
+        new = GroupingSet(len(sets), tile.grouping, test, set())
+        sets.setdefault((tile.grouping, tile.conditions), new).outputs.update(tile.outputs)
+        for table, names in (*tile.filtered.items(), *tile.template.columns.items()):
+            read.setdefault(table, []).extend(names)
+    # The scan must read no row that all tiles exclude, because a row policy could hide it.
+    where = common | {" OR ".join(tests)} if all(one.test for one in sets.values()) else common
     source = tiles[0].template.source.fill(replace(run, filtered=read))
-    inner = ", ".join([f"{sql} AS {name}" for name, sql in (keys | partials).items()])
-    by_keys = f" GROUP BY {', '.join([str(n + 1) for n in range(len(keys))])}" if keys else ""
-    sql = _merged(f"SELECT {inner} {source}{by_keys}", [*keys, *partials], [*sets], outputs)
+    by = keys | {name: f"({sql}) IS TRUE" for sql, name in tests.items()}
+    inner = ", ".join([f"{sql} AS {name}" for name, sql in (by | partials).items()])
+    by_keys = f" GROUP BY {', '.join([str(n + 1) for n in range(len(by))])}" if by else ""
+    groups = f"SELECT {inner} {source} AND {_conjunction(where) or 'true'}{by_keys}"
+    outputs = dict.fromkeys([sql for tile in tiles for sql in tile.outputs])
+    sql = _merged(groups, [*keys, *partials], [*sets.values()], outputs)
     hot = tuple([executor for executor in alone.candidates if not executor.is_cold])
     fragment = replace(alone, sql=restore_parameters(sql), candidates=hot)
     return SharedScan(fragment, len(tiles), sets, {sql: n for n, sql in enumerate(outputs, 1)})
 
 
+def _conjunction(conditions: Iterable[str]) -> str:
+    return " AND ".join([f"({sql})" for sql in sorted(conditions)])
+
+
 def _merged(
-    groups: str, columns: Sequence[str], sets: Sequence[frozenset[str]], outputs: Iterable[str]
+    groups: str, columns: Sequence[str], sets: Sequence[GroupingSet], outputs: Iterable[str]
 ) -> str:
-    """Return the statement that merges the rows of `groups` for each of the `sets` of keys.
+    """Return the statement that merges the rows of `groups` for each of the `sets`.
 
     It repeats each row for each set, with NULL for the other keys, and aggregates once. GROUPING
     SETS would give each set a hash table and a pipeline, which costs more than the scan of a
-    rollup.
+    rollup. The sets without keys must be first.
     """
-    repeated, grouped = [_SET], [_SET]
+
+    def only_for(some: Sequence[GroupingSet], sql: str) -> str:
+        numbers = ", ".join([str(one.number) for one in some])
+        return sql if len(some) == len(sets) else f"CASE WHEN {SET} IN ({numbers}) THEN {sql} END"
+
+    repeated, grouped, selected = [SET], [SET], [SET]
     for name in columns:
-        numbers = [str(n) for n, keys in enumerate(sets) if name in keys]
-        is_masked = 0 < len(numbers) < len(sets)
-        masked = f"CASE WHEN {_SET} IN ({', '.join(numbers)}) THEN {name} END AS {name}"
-        repeated.append(masked if is_masked else name)
-        if numbers:
-            grouped.append(name)
-    selected = ", ".join([_SET, *[f"{sql} AS accel_{n}" for n, sql in enumerate(outputs)]])
+        some = [one for one in sets if name in one.keys]
+        repeated.append(f"{only_for(some, name)} AS {name}" if some else name)
+        grouped += [name] if some else []
+    for number, sql in enumerate(outputs):
+        # An expression could fail for the groups of other tiles, for example by dividing by zero.
+        some = [one for one in sets if sql in one.outputs or sql in grouped]
+        selected.append(f"{only_for(some, sql)} AS accel_{number}")
     rows = (
         f"SELECT {', '.join(repeated)} FROM ({groups}) AS accel_groups, "  # noqa: S608 - the users' SQL
-        f"range({len(sets)}) AS accel_sets({_SET})"
+        f"range({len(sets)}) AS accel_sets({SET})"
     )
-    if frozenset() in sets:
+    if tests := [f"WHEN {one.number} THEN {one.test}" for one in sets if one.test]:
+        rows += f" WHERE CASE {SET} {' '.join(tests)} ELSE true END"
+    if without_keys := sum([not one.keys for one in sets]):
         # A tile without keys has a row even if there are no groups. Merging ignores the NULLs.
-        rows += f" UNION ALL BY NAME SELECT {sets.index(frozenset())} AS {_SET}"
-    return f"SELECT {selected} FROM ({rows}) AS accel_rows GROUP BY {', '.join(grouped)}"  # noqa: S608
+        rows += f" UNION ALL BY NAME FROM range({without_keys}) AS accel_sets({SET})"
+    by = ", ".join(grouped)
+    return f"SELECT {', '.join(selected)} FROM ({rows}) AS accel_rows GROUP BY {by}"  # noqa: S608

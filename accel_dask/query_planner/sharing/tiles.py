@@ -1,62 +1,72 @@
 """Describes an aggregating SELECT in terms that can be combined with those of other tiles.
 
-A tile consists of its *source*, which is its FROM and WHERE clauses, of the keys and partial
-aggregates that it computes from the source, and of expressions over those. Each key and partial
-aggregate is named by a hash of its SQL. Two expressions over the same source therefore have the
-same value if they have the same text, whichever statements they come from.
+A tile consists of its *source*, which is its FROM clause, of the conditions in WHERE, of the keys
+and partial aggregates that it computes from those rows, and of expressions over those. Each key and
+partial aggregate is named by a hash of its SQL. Two expressions over the same rows therefore have
+the same value if they have the same text, whichever statements they come from.
 """
 
 from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 from sqlglot import exp
 
-from accel_dask.model.datasets.attributes import unquoted
-from accel_dask.model.ids import TenantId
+from accel_dask.errors import QueryError
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.distribute.blocks import BlockReader
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
     from_span,
-    sort_elements,
     span_of,
     value_parts,
 )
-from accel_dask.query_planner.distribute.items import item_name
-from accel_dask.query_planner.distribute.period_literals import period_edits
 from accel_dask.query_planner.distribute.ranges import zone_edits
-from accel_dask.query_planner.distribute.split import Printer, RewriteRejected
+from accel_dask.query_planner.distribute.split import Printer, RewriteRejected, with_edits_applied
 from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template
-from accel_dask.query_planner.distribute.ties import tie_breakers
 from accel_dask.query_planner.distribute.two_phase import KEY, TwoPhaseAggregation
+from accel_dask.query_planner.filters import Arguments
 from accel_dask.query_planner.plan import Assignment, PlanContext
 from accel_dask.query_planner.prune.bounds import unix_ticks
 from accel_dask.query_planner.rollup.grains import BucketProof
 from accel_dask.query_planner.rollup.periods import column_grains, typical_era
+from accel_dask.query_planner.sharing.aliases import alias_edits
+from accel_dask.query_planner.sharing.conditions import (
+    Conjunct,
+    WhereClause,
+    conjunct,
+    conjunct_nodes,
+    filled,
+)
+from accel_dask.query_planner.sharing.results import (
+    aggregating_select,
+    column_names,
+    limit_and_offset,
+    result_of,
+)
 from accel_dask.sql.bind.columns import UsedColumns
-from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
+from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.calls import calls_in, row_of
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.functions.table import GROUPING_FUNCTIONS
 from accel_dask.sql.log_privacy import without_text
-from accel_dask.sql.nodes import bare, clauses_of, count_of, opaque_part, unparenthesized
+from accel_dask.sql.nodes import opaque_part
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, table_edit
 from accel_dask.sql.templates import SqlTemplate
-from accel_dask.sql.tree import Values
 
 log = logging.getLogger(__name__)
 
-_MAX_COUNT: Final = 2**63 - 1
-"""DuckDB rejects a larger LIMIT or OFFSET."""
 _MAX_DISTINCT: Final = 2
 
 
@@ -92,6 +102,10 @@ class Tile(Struct, frozen=True, kw_only=True):
     """An expression whose bytes have the order that ORDER BY prescribes, or ''."""
     outputs: tuple[str, ...]
     """All the expressions that a shared scan must compute for the tile."""
+    conditions: frozenset[str] = frozenset()
+    """The SQL of the `TileTemplate.conjuncts`."""
+    filtered: Mapping[int, Sequence[str]] = {}
+    """See `Run.filtered`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -99,13 +113,15 @@ class TileTemplate:
     """A compiled tile. It can be filled for any run with the same FROM clause and rollups."""
 
     source: Template
-    """The FROM and WHERE clauses that an executor runs."""
+    """The FROM clause that an executor runs, and a WHERE clause without the `conjuncts`."""
     written_source: SqlTemplate
     """The same clauses with table names in place of shards."""
+    conjuncts: Sequence[Conjunct]
+    """The conjuncts of WHERE whose SQL depends only on literals. Other tiles can lack them."""
     from_clause: int
     """A hash of the FROM clause without its values, and of the columns of its tables."""
     rest: SqlTemplate
-    """The statement without its source."""
+    """The statement without FROM and WHERE."""
     columns: Mapping[int, Sequence[str]]
     """The columns that the tile reads, by the index of their table."""
     key_columns: frozenset[KeyColumn]
@@ -116,6 +132,7 @@ class TileTemplate:
     names: tuple[str, ...]
     """The names of the result columns."""
     items: tuple[Template, ...]
+    unused: tuple[Template, ...]
     having: Template | None
     order: tuple[tuple[Template, str], ...]
     """Each expression in ORDER BY, with its direction and the position of NULLs."""
@@ -124,18 +141,21 @@ class TileTemplate:
     size: int
     """The estimated memory of the template in bytes."""
     fixed: list[Tile] = field(default_factory=list)
-    """The result of `fill`, if it is the same for all runs, as it is for most tiles."""
+    """The tile without its conditions, if it is the same for all runs, as it is for most tiles."""
 
-    def fill(self, run: Run) -> Tile:
+    def fill(self, run: Run, conditions: frozenset[str]) -> Tile:
         """Return the tile's SQL for the values and shards of `run`."""
-        if self.fixed:
-            return self.fixed[0]
+        tile = self.fixed[0] if self.fixed else self._without_conditions(run)
+        return replace(tile, conditions=conditions, filtered=run.filtered)
+
+    def _without_conditions(self, run: Run) -> Tile:
         keys, partials = ([one.fill(run) for one in both] for both in (self.keys, self.partials))
         order = [(by.fill(run), direction) for by, direction in self.order]
         arguments = ", ".join([f"{by}, '{direction}'" for by, direction in order])
         sort_key = arguments and f"create_sort_key({arguments})"
         having = f"CAST({self.having.fill(run)} AS BOOLEAN)" if self.having else ""
         items, sorted_by = [item.fill(run) for item in self.items], [by for by, _ in order]
+        unused = [one.fill(run) for one in self.unused]
         tile = Tile(
             template=self,
             keys={_name(sql, n >= self.grouped): sql for n, sql in enumerate(keys)},
@@ -145,10 +165,11 @@ class TileTemplate:
             having=having,
             order=tuple(sorted_by),
             sort_key=sort_key,
-            outputs=(*items, *sorted_by, *filter(None, (having, sort_key))),
+            outputs=(*items, *sorted_by, *filter(None, (having, sort_key)), *unused),
         )
         # The placeholders in the outer expressions have negative slots, and stand for names only.
-        outer = [*self.items, *[by for by, _ in self.order], *filter(None, [self.having])]
+        outer = [*self.items, *self.unused, *[by for by, _ in self.order]]
+        outer += filter(None, [self.having])
         has_values = any(slot >= 0 for one in outer for slot in one.sql.slots)
         if not (has_values or any(one.sql.slots for one in (*self.keys, *self.partials))):
             self.fixed.append(tile)
@@ -170,11 +191,28 @@ class TileTemplate:
 class Candidate(Struct, frozen=True):
     """A run of a statement that might share a scan. Creating it costs almost nothing."""
 
-    condition: str
-    """The WHERE clause, which the tiles of one page have in common."""
+    period: tuple[str, ...]
+    """The conjuncts of WHERE that read a time. The tiles of one page have them in common."""
+    conditions: frozenset[str]
+    """The other conjuncts, as the statement has them before any rollup is chosen."""
+    shape: int
+    """A hash of the statement without WHERE and without its values."""
+    selectivity: Callable[[Set[str]], float]
+    """Estimates the fraction of the rows that WHERE would select without some `conditions`."""
     run: Run
+    arguments: Arguments
+    """The values and filters of `run`."""
     template: Callable[[LockProvider], TileTemplate | None]
     """Returns the compiled tile, or None if there is none. It compiles inside the given lock."""
+
+    @property
+    def dataset(self) -> DatasetId:
+        """The first dataset that the run reads."""
+        return self.run.datasets[0].route.dataset_id
+
+    def tile(self, template: TileTemplate) -> Tile:
+        """Return the tile of this run."""
+        return template.fill(self.run, filled(template.conjuncts, self.arguments, self.run.values))
 
 
 @lru_cache(maxsize=1024)
@@ -188,63 +226,87 @@ class TileCompiler:
 
     def __init__(self, names: Names | None, capacity: int) -> None:
         """Take a repeatable statement, and the number of combinations of rollups to keep."""
-        self._condition = _condition(names) if names else None
+        found = _where_and_shape(names) if names else None
+        self._where: WhereClause | None = found[0] if found else None
+        self._shape = found[1] if found else 0
         self._templates = Memo[Printer, TileTemplate | None](capacity)
 
     def candidate(
         self,
         printer: Printer,
         run: Run,
-        values: Values,
+        own: Arguments,
+        statement: tuple[Sequence[Scan], Arguments],
         assignment: Assignment,
         context: PlanContext,
     ) -> Candidate | None:
         """Return a candidate if the statement aggregates, and one executor has it all in memory.
 
-        `printer` and `run` can be those of a variant whose joins a rollup replaces. The statement's
-        own `values` then keep it on the same page as the tiles without joins.
+        `printer`, `run` and `own` can be those of a variant whose joins a rollup replaces. The
+        scans and arguments of the `statement` then keep it on the page of the tiles without joins.
         """
-        if self._condition is None or assignment.spread is not None or assignment.cold:
+        if (where := self._where) is None or assignment.spread is not None or assignment.cold:
             return None
+        scans, arguments = statement
+        printed = run.values if own is arguments else arguments.printed()
         compile_tile = partial(_template, printer, run, context)
-        template = partial(self._templates.compute, printer, function=compile_tile)
-        return Candidate(self._condition.fill(values), run, template)
+        return Candidate(
+            period=tuple([one.fill(printed) for one in where.period]),
+            conditions=filled(where.others, arguments, printed),
+            shape=self._shape,
+            selectivity=partial(where.selectivity, scans, arguments),
+            run=run,
+            arguments=own,
+            template=partial(self._templates.compute, printer, function=compile_tile),
+        )
 
 
 def _template(printer: Printer, run: Run, context: PlanContext) -> TileTemplate | None:
     try:
-        return _compile(printer.rebound(run.scans, context), run, context.tenant)
-    except (NotMergeable, RewriteRejected, RecursionError):
+        return _compile(printer.rebound(run.scans, context), run, context)
+    except (NotMergeable, QueryError, RewriteRejected, RecursionError):
         return None
     except Exception as error:  # The statement can run alone, so it must not fail.
         log.exception("Cannot compile a tile for sharing.", exc_info=without_text(error))
         return None
 
 
-def _condition(names: Names) -> SqlTemplate | None:
-    """Return the WHERE clause of a statement, or None if the statement does not aggregate."""
-    select, text = names.parsed.tree, SplicedText(names.parsed, ())
-    if not isinstance(select, exp.Select) or not names.scans:
+def _where_and_shape(names: Names) -> tuple[WhereClause, int] | None:
+    """Return the WHERE clause and `Candidate.shape`, unless the statement is no tile."""
+    if (select := aggregating_select(names)) is None:
         return None
-    group, distinct, where = map(select.args.get, ("group", "distinct", "where"))
-    if not (group or distinct or any(map(calls_in, select.expressions))):
+    text, where = SplicedText(names.parsed, ()), select.args.get("where")
+    try:
+        start, end = span_of(where, text) if where else (0, 0)
+        rest = SqlTemplate.parse(text.text[:start] + text.text[end:])
+        return WhereClause(select, names), hash(rest.pieces[::2])
+    except NotMergeable:
         return None
-    span = text.span(where) if where else None
-    return SqlTemplate.parse(text.text[slice(*span)] if span else "")
 
 
-def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
-    """Compile the statement `names`, which already reads the rollups of `run`.
-
-    Raises:
-        NotMergeable: If the statement cannot share a scan.
-    """
-    parsed, select = names.parsed, names.parsed.tree
-    assert isinstance(select, exp.Select)
+def _scope_and_text(names: Names, tenant: TenantId) -> tuple[SelectScope, SplicedText]:
+    parsed = names.parsed
+    if (select := aggregating_select(names)) is None:
+        raise NotMergeable("the query does not aggregate")
     text = SplicedText(parsed, [*parsed.edits, *numbered_marks(parsed)])
     prefixes = [*names.own_prefixes(text, tenant)]
     text.edits.extend([*prefixes, *name_preserving_edits(parsed, prefixes)])
-    scope = SelectScope(select, names)
+    return SelectScope(select, names), text
+
+
+def _compile(names: Names, run: Run, context: PlanContext) -> TileTemplate:
+    """Compile the statement `names`, which already reads the rollups of `run`.
+
+    Raises:
+        NotMergeable, QueryError: If the statement cannot share a scan.
+    """
+    scope, text = _scope_and_text(names, context.tenant)
+    result_names = column_names(scope.select, names, text)
+    if edits := [*alias_edits(scope, text)]:
+        edits += name_preserving_edits(names.parsed, edits)
+        names = with_edits_applied(names, edits, [scan.route for scan in run.scans], context)
+        scope, text = _scope_and_text(names, context.tenant)
+    parsed, select = names.parsed, scope.select
     grouping = BlockReader(text, names).grouping_keys(scope)
     start, from_end = from_span(select, text)
     end = span_of(where, text)[1] if (where := select.args.get("where")) else from_end
@@ -255,7 +317,17 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
     physical = SplicedText(parsed, text.edits)
     physical.edits.extend(table_edit(s.reference, placeholders.table(s, own)) for s, own in columns)
     physical.edits.extend(zone_edits(physical, names, placeholders))
-    physical.edits.extend([*period_edits(physical, names, placeholders)])
+    separate, in_source = list[Conjunct](), list[tuple[int, int]]()
+    for node in conjunct_nodes(select, physical):
+        span = span_of(node, text)
+        if node.find(exp.Placeholder) or placeholders.template(physical.cut(*span)).writers:
+            in_source.append(span)
+        else:
+            separate.append(conjunct(node, physical))
+
+    def source(of: SplicedText) -> str:
+        where = " AND ".join([f"({of.cut(*span)})" for span in in_source]) or "true"
+        return f"{of.cut(start, from_end)} WHERE {where}"
 
     def name_of(default: str, sql: str) -> str:
         template = placeholders.template(sql)
@@ -268,34 +340,34 @@ def _compile(names: Names, run: Run, tenant: TenantId) -> TileTemplate:
     if phases.reads_aliases:
         raise NotMergeable("HAVING or ORDER BY has an expression of an alias")
 
-    def merged(node: exp.Expr) -> Template:
-        return placeholders.template(text.cut(*span_of(node, text), phases.edits))
-
-    items = tuple(merged(bare(item)) for item in select.expressions)
-    having, offset, limit = map(select.args.get, ("having", "offset", "limit"))
+    result, (limit, offset) = result_of(select, names, text, phases.edits), limit_and_offset(names)
+    written = SplicedText(parsed, text.edits)
+    written.edits.extend(table_edit(one, quoted(folded(one.table))) for one in parsed.tables)
     tables = [(scan.route.table, scan.route.columns) for scan in names.scans.values()]
     return TileTemplate(
-        source=placeholders.template(physical.cut(start, end)),
-        written_source=SqlTemplate.parse(text.cut(start, end)),
-        from_clause=hash((SqlTemplate.parse(text.cut(start, from_end)).pieces[::2], *tables)),
+        source=placeholders.template(source(physical)),
+        written_source=SqlTemplate.parse(source(written)),
+        conjuncts=separate,
+        from_clause=hash((SqlTemplate.parse(written.cut(start, from_end)).pieces[::2], *tables)),
         rest=SqlTemplate.parse(text.text[:start] + text.text[end:]),
         columns={n: [column.name for column in own] for n, (_, own) in enumerate(columns)},
         key_columns=frozenset(_key_columns(phases.key_nodes, scope, names, run, placeholders)),
         keys=tuple(map(placeholders.template, phases.keys.values())),
         grouped=len(grouping),
         partials=tuple(map(placeholders.template, phases.partials.values())),
-        names=tuple(unquoted(item_name(item, scope, text)) for item in select.expressions),
-        items=items,
-        having=merged(having.this) if having else None,
-        order=tuple(_order(select, names, items, merged)),
-        offset=(count_of(offset) if offset else 0) or 0,
-        limit=count_of(limit) if limit else None,
-        size=4 * len(parsed.text) + 512 * len(items),
+        names=result_names,
+        items=tuple(map(placeholders.template, result.items)),
+        unused=tuple(map(placeholders.template, result.unused)),
+        having=placeholders.template(result.having) if result.having else None,
+        order=tuple([(placeholders.template(by), direction) for by, direction in result.order]),
+        offset=offset,
+        limit=limit,
+        size=4 * len(parsed.text) + 512 * len(result.items),
     )
 
 
 def _check(select: exp.Select, names: Names, start: int, end: int) -> None:
-    """Check that each result row depends on one group only. `start` and `end` span the source."""
+    """Check that the groups can be merged from finer ones. `start` and `end` span the source."""
     parsed = names.parsed
     if select.args.get("with_") or opaque_part(select) or not names.bindings.is_complete:
         raise NotMergeable("the query has WITH, a collation, or columns that cannot be listed")
@@ -303,40 +375,11 @@ def _check(select: exp.Select, names: Names, start: int, end: int) -> None:
         raise NotMergeable("the result of an aggregate depends on how the rows are divided")
     if parsed.series or any(not start <= mark.start < end for mark in parsed.marks):
         raise NotMergeable("the query has a series, or a parameter outside FROM and WHERE")
-    for part in value_parts(select):
-        if part.find(exp.Query, exp.Window):
-            raise NotMergeable("the query has a subquery or a window function over its groups")
-        if any(row.returns_rows for row in map(row_of, part.walk()) if row):
-            raise NotMergeable("a function returns several rows")
-        if not all((row := row_of(call)) and row.ignores_order for call in calls_in(part)):
-            raise NotMergeable("an aggregate depends on the order of the rows")
-    if any((count_of(one) or 0) > _MAX_COUNT for one in clauses_of(select, "limit", "offset")):
-        raise NotMergeable("LIMIT or OFFSET is out of range")
+    calls = [call for part in value_parts(select) for call in calls_in(part)]
+    if not all((row := row_of(call)) and row.ignores_order for call in calls):
+        raise NotMergeable("an aggregate depends on the order of the rows")
     if not GROUPING_FUNCTIONS.isdisjoint(parsed.calls):
         raise NotMergeable("the query calls GROUPING")
-
-
-def _order(
-    select: exp.Select,
-    names: Names,
-    items: Sequence[Template],
-    merged: Callable[[exp.Expr], Template],
-) -> Iterator[tuple[Template, str]]:
-    for ordered in sort_elements(select):
-        by, flags = ordered.this, ordered.args
-        direction = "DESC" if flags.get("desc") else "ASC"
-        direction += " NULLS FIRST" if flags.get("nulls_first") else " NULLS LAST"
-        positions = ordered_by(by, names.columns_of(select).order_names)
-        is_name = id(by) in names.bindings.item_names
-        if is_by_all(by):
-            yield from ((item, direction) for item in items)
-        elif len(positions) == 1 and 1 <= positions[0] <= len(items):
-            yield items[positions[0] - 1], direction
-        elif positions or is_name or not unparenthesized(by).find(exp.Column, exp.AggFunc):
-            raise NotMergeable("ORDER BY has a constant or an ambiguous name")
-        else:
-            yield merged(by), direction
-    yield from ((items[position - 1], "ASC NULLS LAST") for position in tie_breakers(select, names))
 
 
 def _key_columns(

@@ -52,7 +52,7 @@ class SharedRows:
         rows, columns, template = self._columns, self.scan.columns, tile.template
         if any(rows[columns[by]].type.id not in _HAS_SORT_KEY for by in tile.order):
             return None
-        indexes = self._rows_of(self.scan.sets[tile.grouping])
+        indexes = self._rows_of(self.scan.sets[tile.grouping, tile.conditions].number)
         if tile.having:
             indexes = indexes.filter(_take(rows[columns[tile.having]], indexes))
         if tile.sort_key and len(indexes) > 1:

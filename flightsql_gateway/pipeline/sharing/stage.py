@@ -73,14 +73,13 @@ class SharedScans:
         if not isinstance(candidate, Candidate) or len(query.sql) > _MAX_SQL_LENGTH:
             admit()
             return run_alone()
-        pages, rights = self.pages[plan.tenant], self._rights(running)
-        page = rights, principal.claims, candidate.condition, query.parameters
-        member = pages.join(page, candidate)
+        pages = self.pages[plan.tenant]
+        member = pages.join(self._rights(running), (principal.claims, query.parameters), candidate)
         try:
             if len(member.page.members) > 1:
                 lock = self._planner.lock(query, running.raise_if_ended)
                 with suppress(ResourceExhausted):  # The statement can run without compiling more.
-                    pages.analyze(member, rights, lock)
+                    pages.analyze(member, lock)
             if (stream := self._shared(running, plan, pages, member, admit)) is not None:
                 return stream
             if running.slot is None:
@@ -179,6 +178,6 @@ class SharedScans:
         except AccelError as error:
             log.info("Query %s could not share a scan: %s", running.record.query_id, error.code)
             if isinstance(error, QueryError):
-                pages.suspend(run.tiles)
+                pages.suspend(member, run)
         finally:
             pages.end(member, run, rows, memory)

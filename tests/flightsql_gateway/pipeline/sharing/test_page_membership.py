@@ -22,4 +22,5 @@ def test_tile_whose_join_a_rollup_replaces_stays_on_its_page(dialect: str) -> No
     assert "JOIN" not in joined.fragments[0].sql
     assert isinstance(plain.candidate, Candidate)
     assert isinstance(joined.candidate, Candidate)
-    assert joined.candidate.condition == plain.candidate.condition
+    assert joined.candidate.period == plain.candidate.period
+    assert joined.candidate.conditions == plain.candidate.conditions

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -36,6 +37,9 @@ TOTAL = "SELECT sum(id) FROM flights WHERE id < {}"
 LAST = "SELECT max(id) FROM flights WHERE id < {}"
 FRAGILE = "SELECT CAST(max(id) * 10 AS TINYINT) FROM flights WHERE id < {}"
 """A tile that fails from `id < 14` on."""
+KNOWN = "SELECT count(*) FROM flights WHERE id < {} AND carrier <> 'none'"
+QUOTIENT = "SELECT max(12 // id) FROM flights WHERE id < {} AND id <> 0"
+"""A tile that would fail without its own condition."""
 PAGE = (COUNT, TOP, TOTAL, LAST)
 
 
@@ -45,6 +49,8 @@ def expected(tile: str, end: int) -> list[tuple[Any, ...]]:
         TOP: [(f"C{n % 3}", n) for n in range(end - 1, end - 4, -1)],
         TOTAL: [(sum(range(end)),)],
         LAST: [(end - 1,)],
+        KNOWN: [(end,)],
+        QUOTIENT: [(12,)],
         FRAGILE: [(10 * end - 10,)],
     }[tile]
 
@@ -89,6 +95,11 @@ class Site:
         for tile in tiles:
             assert self.rows(tile, end, options) == expected(tile, end)
         return [*map(is_shared, self.executor.tickets[before:])]
+
+    def show_later(self, end: int, tiles: Sequence[str]) -> list[bool]:
+        """Like `show`, but after all earlier pages have ended."""
+        self.now += 2 * pages.GAP_SECONDS
+        return self.show(end, tiles)
 
     def block(self, test: Callable[[Ticket], bool]) -> None:
         """Make the executor hold the tickets that pass `test` until `release` is set."""
@@ -186,6 +197,35 @@ def test_failing_tile_fails_alone_and_is_left_out(site: Site) -> None:
     site.now += pages.SUSPENDED_SECONDS
     site.show(11, [*PAGE, FRAGILE])
     assert site.show(12, [*PAGE, FRAGILE]) == [False, True]
+
+
+@pytest.mark.parametrize("tiles", [(*PAGE, KNOWN), (KNOWN, *PAGE), (COUNT, KNOWN, *PAGE[1:])])
+def test_own_condition_is_recognized_on_the_first_page(site: Site, tiles: Sequence[str]) -> None:
+    assert site.show_later(10, tiles) == [False] * 5
+    site.show_later(11, tiles)
+    assert site.show_later(12, tiles) == [False, True]
+
+
+def test_filter_of_a_whole_page_is_no_own_condition(site: Site) -> None:
+    def show(end: int, *filters: str) -> list[bool]:
+        site.now += 2 * pages.GAP_SECONDS
+        site.executor.tickets.clear()
+        for more, tile in itertools.product(filters, PAGE):
+            assert site.rows(tile.replace("{}", "{}" + more), end) == expected(tile, end)
+        return [*map(is_shared, site.executor.tickets)]
+
+    show(10, "", " AND carrier <> 'none'")
+    assert show(11, " AND carrier <> 'none'") == [False, True]
+    assert "accel_test" not in site.executor.tickets[-1].sql
+
+
+def test_tile_that_needs_its_own_condition_returns_to_its_own_page(site: Site) -> None:
+    tiles = (*PAGE, QUOTIENT)
+    for end in (10, 11):
+        site.show_later(end, tiles)
+    assert site.show_later(12, tiles) == [False, True, False, False, False, False]
+    for end in (13, 14):
+        assert site.show_later(end, tiles) == [False, True, False]
 
 
 def test_scan_that_exceeds_a_limit_is_not_repeated(site: Site) -> None:

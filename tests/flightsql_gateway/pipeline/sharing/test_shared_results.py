@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 import os
-from collections.abc import Iterator, Sequence
+import random
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import duckdb
@@ -18,7 +19,7 @@ from accel_dask.errors import QueryError
 from accel_dask.model.access.roles import Grant, Mask
 from accel_dask.model.datasets.rollup import parse_rollup
 from flightsql_gateway.pipeline.requests.options import RESULT_CACHE
-from flightsql_gateway.pipeline.sharing.pages import Pages
+from flightsql_gateway.pipeline.sharing.pages import GAP_SECONDS, Pages
 
 pytestmark = pytest.mark.property
 
@@ -53,6 +54,12 @@ TILES = (
     f"SELECT region, sum(price) AS total FROM {JOINED} WHERE {{where}} GROUP BY 1 ORDER BY 1",
     f"SELECT max(region) AS region, min(price) AS low FROM {JOINED} WHERE {{where}}",
 )
+OWN_CONDITIONS = (
+    "SELECT count(*) AS n FROM sales WHERE {where} AND channel = 'web'",
+    "SELECT count(*) AS n, sum(price) AS total FROM sales WHERE channel = 'post' AND {where}",
+    "SELECT store, min(price) AS low FROM sales WHERE {where} AND store > 4 GROUP BY 1 ORDER BY 1",
+)
+GROUPS = "SELECT store, channel, sum(price) AS total FROM sales WHERE {where} GROUP BY 1, 2"
 _numbers = itertools.count(1)
 
 
@@ -89,9 +96,11 @@ def site(
 
 
 @pytest.fixture(autouse=True)
-def _pages_do_not_expire(site: AccessSite) -> None:
-    pages = site.app.pipeline.sharing.pages[TENANT]
-    Pages.__init__(pages, clock=lambda: 0.0)
+def end_pages(site: AccessSite) -> Callable[[], None]:
+    """Keep all pages open until the returned function is called."""
+    times = [0.0]
+    Pages.__init__(site.app.pipeline.sharing.pages[TENANT], clock=lambda: times[-1])
+    return lambda: times.append(times[-1] + 2 * GAP_SECONDS)
 
 
 def new_period(more: str = "") -> str:
@@ -190,7 +199,15 @@ def test_parameters_distinguish_pages(site: AccessSite, engine: duckdb.DuckDBPyC
     [
         "SELECT store, to_days(store * 9) + to_months(6 - store) AS i {} GROUP BY 1 ORDER BY 2",
         "SELECT if(store < 3, 'a', 'B') COLLATE NOCASE AS c, count(*) {} GROUP BY 1 ORDER BY 1",
-        "SELECT store, sum(price) / sum(sum(price)) OVER () {} GROUP BY 1 ORDER BY 1",
+        "SELECT store, sum(sum(price)) OVER () {} GROUP BY 1 HAVING store > 2 ORDER BY 1",
+        "SELECT store, sum(count(*)) OVER w {} GROUP BY 1 WINDOW w AS (ORDER BY store) ORDER BY 1",
+        "SELECT store, sum(count(*)) OVER (ORDER BY store) {} GROUP BY 1",
+        "SELECT store, row_number() OVER () FROM (SELECT DISTINCT store {} ORDER BY 1)",
+        "SELECT store, sum(n) OVER () FROM (SELECT store, count(*) n {} GROUP BY 1) WHERE n > 2674",
+        "SELECT * FROM (SELECT store, count(*) {} GROUP BY 1 ORDER BY 1 LIMIT 3) ORDER BY 1 DESC",
+        "SELECT * FROM (SELECT store, count(*) AS n {} GROUP BY 1) WHERE store = 1",
+        "SELECT store::TINYINT + one FROM (SELECT DISTINCT store, 1 AS one {}) ORDER BY 1",
+        "SELECT struct_pack(store) FROM (SELECT DISTINCT store {}) ORDER BY store",
         "SELECT store, count(*) AS n {} GROUP BY 1 HAVING n > 9 ORDER BY -n, 1",
         "SELECT store, unnest([1, 2]) AS n {} GROUP BY 1 ORDER BY ALL",
         "SELECT store, count(*) {} GROUP BY ROLLUP (store) ORDER BY ALL",
@@ -206,24 +223,98 @@ def test_other_statements_run_alone(
     where = new_period()
     show(site, tiles[:3], where)
     sql = tiles[3].format(where=where)
-    assert not difference(plain_result(engine, sql), to_result(site.table(ADMIN, sql)), [0])
+    order = [0] if "ORDER BY" in sql.rpartition(")")[2] else None
+    assert not difference(plain_result(engine, sql), to_result(site.table(ADMIN, sql)), order)
     assert [count > 0 for count in shared_by(site, 4)] == [False, True, True, False]
 
 
-def test_random_pages(site: AccessSite, engine: duckdb.DuckDBPyConnection, world: World) -> None:
+@pytest.mark.parametrize("more", ["", " AND price > 3", " AND price < 0"])
+@pytest.mark.parametrize(
+    "tile",
+    [
+        "SELECT s.store, min(S.price) FROM acme.sales s WHERE {where} GROUP BY 1 ORDER BY s.store",
+        "SELECT -store AS store, count(*) FROM sales WHERE {where} GROUP BY 1 ORDER BY store",
+        (
+            "SELECT store, sum(price) / sum(sum(price)) OVER (), rank() OVER (ORDER BY min(price)) "
+            "FROM sales WHERE {where} GROUP BY 1 ORDER BY 1"
+        ),
+        f"SELECT * FROM ({GROUPS} ORDER BY 3 DESC) LIMIT 4",
+        f"SELECT total, g.store FROM ({GROUPS}) AS g WHERE NOT total IS NULL ORDER BY 1, 2 LIMIT 9",
+        f"SELECT store, -total FROM ({GROUPS} HAVING store > 1) WHERE total > 33000 ORDER BY 2",
+        (
+            f"WITH g(a, b, c) AS ({GROUPS}) SELECT a, b, c - lag(c) OVER (PARTITION BY b ORDER BY "
+            "a), sum(c) OVER (ORDER BY a, b ROWS 2 PRECEDING) FROM g ORDER BY ALL"
+        ),
+        (
+            "SELECT * FROM (SELECT store, channel, rank() OVER (PARTITION BY store ORDER BY "
+            "sum(price)) AS r FROM sales WHERE {where} GROUP BY 1, 2) WHERE r = 1 ORDER BY 1, 2"
+        ),
+        # The divisor is zero for the groups of the other tiles.
+        (
+            "SELECT count(*) // count(*) FILTER (WHERE store = 1) FROM sales WHERE {where} "
+            "HAVING count(*) > 0"
+        ),
+    ],
+)
+def test_aliases_windows_and_outer_queries_share_a_scan(
+    site: AccessSite, engine: duckdb.DuckDBPyConnection, tile: str, more: str
+) -> None:
+    if "//" in tile and "<" in more:
+        more = ""  # Without rows, the tile itself divides by zero.
+    tiles = [*PORTABLE, tile]
+    show(site, tiles, new_period(more))
+    show(site, PORTABLE, where := new_period(more))
+    sql = tile.format(where=where)
+    expected, found = plain_result(engine, sql.replace("acme.", "")), site.table(ADMIN, sql)
+    assert shared_by(site, len(tiles)) == [0, *[5] * 5]
+    assert not difference(expected, to_result(found), range(found.num_columns))
+    assert found.equals(site.table(ADMIN, sql, headers=ALONE))
+
+
+@pytest.mark.parametrize("protocol", ["flight", "postgres"])
+@pytest.mark.parametrize("fixed", ["", " AND quantity > 1"])
+def test_tiles_with_own_conditions_join_their_page(
+    site: AccessSite, end_pages: Callable[[], None], protocol: str, fixed: str
+) -> None:
+    tiles, shared = [*PORTABLE[:2], *OWN_CONDITIONS, *PORTABLE[2:]], []
+    site.role("scout", Grant(table="sales", where="store <> 5"))
+    for user in (ADMIN, site.user(f"scout{next(_numbers)}", "scout")):
+        # The first page reveals the own conditions, and the second one has the tiles to predict.
+        for more in ("", " AND store < 9", " AND channel IN ('web', 'app')"):
+            end_pages()
+            where = new_period(fixed + more)
+            results = show(site, tiles, where, user, protocol)
+        shared.append(shared_by(site, len(tiles)))
+        for tile, result in zip(tiles, results, strict=True):
+            end_pages()
+            assert [result] == show(site, [tile], f"{where} AND store > -1", user, protocol)
+    assert shared == [[0, *[7] * 7]] * 2
+
+
+def test_random_pages(
+    site: AccessSite, engine: duckdb.DuckDBPyConnection, world: World, end_pages: Callable[[], None]
+) -> None:
     shared = 0
     for seed in range(PAGES):
         page = QueryWriter(SeededChoices(seed), world).page(7)
-        for marker, query in itertools.product((f"{seed} < 9998", f"{seed} < 9999"), page):
-            sql = query.sql.replace("{marker}", marker)
+        rng = random.Random(seed)
+        extra = ["", "", "", *(f" AND ({one})" for one in page.conditions)]
+        own = [rng.choice(extra) for _ in page.queries]
+        for number, (at, query) in itertools.product(range(3), enumerate(page.queries)):
+            marker = f"{seed} < {9997 + number}{own[at]}"
+            sql, oracle = (one.replace("{marker}", marker) for one in (query.sql, query.oracle))
+            if at % 3 == 2 and query.order is None:
+                sql, oracle = f"SELECT * FROM ({sql})", f"SELECT * FROM ({oracle})"
+            if not at:
+                end_pages()
             try:
-                expected = plain_result(engine, query.oracle.replace("{marker}", marker))
+                expected = plain_result(engine, oracle)
             except duckdb.Error:
                 with pytest.raises(QueryError):
                     site.table(ADMIN, sql)
                 continue
             found = to_result(site.table(ADMIN, sql))
             assert not difference(expected, found, query.order), sql
-        shared += sum(map(bool, shared_by(site, len(page))))
+        shared += sum(map(bool, shared_by(site, len(own))))
     print(f"{shared} of {7 * PAGES} tiles shared a scan")
     assert shared >= 2 * PAGES
