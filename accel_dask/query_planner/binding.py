@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
@@ -19,7 +19,7 @@ from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.constants import Evaluator, evaluator
-from accel_dask.sql.frontends.duckdb.parameters import parameterized, with_shared_times
+from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten, with_shared_times
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.constant_columns import constant_edits, parameterized_constants
 from accel_dask.sql.rewrites.enum_order import with_enum_order
@@ -27,7 +27,7 @@ from accel_dask.sql.rewrites.implied_periods import period_edits
 from accel_dask.sql.rewrites.min_max import Extremum, min_max_edits
 from accel_dask.sql.rewrites.pull_up import Unsafe, edited, pulled_up
 from accel_dask.sql.rewrites.session import session_edits
-from accel_dask.sql.tree import Edit, Values
+from accel_dask.sql.tree import MAX_TEXT_BYTES, Edit, Values
 
 
 def bound_statement(
@@ -55,13 +55,12 @@ def bound_statement(
     names = bound(parameterized(parsed), routes, has_definitions=has_definitions)
     if not has_definitions:  # Otherwise `accel_dask.access` has checked the visible columns.
         check_columns(names)
-    if edits := [*session_edits(names, tenant), *constant_edits(names)]:
-        names = _edited(names, edits, context)
-    names = pulled_up(names, tenant, quota, context.routing)
-    if edits := [*period_edits(names)]:
-        with suppress(QueryError):  # For example, the statement has become too long.
-            return _edited(names, edits, context)
-    return names
+    if edits := session_edits(names, tenant):
+        # This rewrite cannot be skipped, so its result can be as long as an executor accepts.
+        parsed = rewritten(names.parsed, edits, tenant, quota, max_bytes=8 * MAX_TEXT_BYTES)
+        names = bound(parsed, routes, has_definitions=has_definitions)
+    names = _optimized(names, constant_edits, context)
+    return _optimized(pulled_up(names, tenant, quota, context.routing), period_edits, context)
 
 
 def flattened(names: Names, context: PlanContext) -> Names:
@@ -70,9 +69,7 @@ def flattened(names: Names, context: PlanContext) -> Names:
     It has a copy of a CTE for each SELECT that aggregates the CTE, and the changes of `regrouping`
     and `select_lists`. This form can read more rollups. Without rollups, it can be much slower.
     """
-    if edits := [*select_list_edits(names)]:
-        with suppress(QueryError):
-            names = _edited(names, edits, context)
+    names = _optimized(names, select_list_edits, context)
     rules = merged_aggregates, aggregated_branches
     return pulled_up(names, context.tenant, context.quota, context.routing, rules, repeats=True)
 
@@ -121,6 +118,16 @@ def with_statistics(
     except (QueryError, Unsafe):  # For example, the statement has become too long.
         return None
     return names, StatisticsParameters(extrema, constants)
+
+
+def _optimized(
+    names: Names, edits_of: Callable[[Names], Iterable[Edit]], context: PlanContext
+) -> Names:
+    """Apply an optional rewrite, unless the gate rejects its result, for example as too long."""
+    edits = [*edits_of(names)]
+    with suppress(QueryError):
+        return _edited(names, edits, context) if edits else names
+    return names
 
 
 def _edited(names: Names, edits: Sequence[Edit], context: PlanContext) -> Names:

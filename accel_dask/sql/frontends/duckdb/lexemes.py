@@ -83,7 +83,9 @@ _NESTING: Final = frozenset([*"()[]{}", "case", "end", *_UNARY])
 """The lexemes that count toward the limits on nesting."""
 
 
-def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
+def tokenize(
+    sql: str, max_bytes: int = MAX_TEXT_BYTES
+) -> tuple[list[Token], list[Lexeme], list[int]]:
     """Tokenize `sql`, and return (sqlglot's tokens, lexemes, index of each token's first lexeme).
 
     A token can consist of several lexemes. For example, `GROUP BY` is one token and two lexemes.
@@ -94,9 +96,9 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
         UnsupportedQuery: If a token has an unsupported spelling.
     """
     size = len(sql.encode())
-    if size > MAX_TEXT_BYTES:
+    if size > max_bytes:
         raise TextLimit(
-            f"The SQL text has {size:,} bytes, which exceeds the limit of {MAX_TEXT_BYTES:,}. "
+            f"The SQL text has {size:,} bytes, which exceeds the limit of {max_bytes:,}. "
             "Shorten the statement, for example by passing long values as parameters."
         )
     tokens, lexemes, first_lexemes = plain_tokens(sql) or any_tokens(sql)

@@ -44,6 +44,7 @@ from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
     ITEM_TYPE,
     KEYWORD,
+    MAX_TEXT_BYTES,
     SPAN,
     WRITTEN,
     Edit,
@@ -258,7 +259,11 @@ def unshared(parsed: ParsedQuery) -> ParsedQuery:
 
 
 def rewritten(
-    parsed: ParsedQuery, edits: Iterable[Edit], tenant: TenantId, quota: Quota
+    parsed: ParsedQuery,
+    edits: Iterable[Edit],
+    tenant: TenantId,
+    quota: Quota,
+    max_bytes: int = MAX_TEXT_BYTES,
 ) -> ParsedQuery:
     """Return the statement that results from applying `edits`. It keeps its parameters.
 
@@ -270,7 +275,7 @@ def rewritten(
     replaced = {(edit.start, edit.end) for edit in edits}
     marks = [mark for mark in numbered_marks(parsed) if (mark.start, mark.end) not in replaced]
     sql = SplicedText(parsed, [*marks, *edits, *names]).all()
-    result = parse(sql, tenant, quota, has_markers=True).owning_tree()
+    result = parse(sql, tenant, quota, has_markers=True, max_bytes=max_bytes).owning_tree()
     # Every marker is written as a string, also if it stands for a number.
     numbers = {n.this for n in parsed.find_all(exp.Literal) if not n.is_string}
     lists = {n.this: name for n in parsed.find_all(exp.Literal) if (name := n.meta_get(ITEM_TYPE))}

@@ -39,7 +39,14 @@ from accel_dask.sql.tree import (
 _MARK_OR_SESSION_CALL: Final = re.compile("|".join(["[?$]", *SESSION_CALLS]))
 
 
-def parse(sql: str, tenant: TenantId, quota: Quota, *, has_markers: bool = False) -> ParsedQuery:
+def parse(
+    sql: str,
+    tenant: TenantId,
+    quota: Quota,
+    *,
+    has_markers: bool = False,
+    max_bytes: int = MAX_TEXT_BYTES,
+) -> ParsedQuery:
     """Parse a statement of `tenant`, and check that it is allowed.
 
     Composed SQL is not parsed again, but assembled from its parts, with the same result.
@@ -57,7 +64,7 @@ def parse(sql: str, tenant: TenantId, quota: Quota, *, has_markers: bool = False
                 "The SQL text contains a NUL character. Remove it, or use chr(0) in a string "
                 "expression."
             )
-        return _parse(sql, tenant, quota)
+        return _parse(sql, tenant, quota, max_bytes)
     except QueryError as error:
         error.parsed_text = plain(sql)
         raise
@@ -75,22 +82,22 @@ def has_room(parsed: ParsedQuery, levels: int) -> bool:
     return depth <= MAX_TREE_DEPTH
 
 
-def _parse(sql: str, tenant: TenantId, quota: Quota) -> ParsedQuery:
-    if isinstance(sql, Composed) and len(sql.encode()) <= MAX_TEXT_BYTES:
+def _parse(sql: str, tenant: TenantId, quota: Quota, max_bytes: int) -> ParsedQuery:
+    if isinstance(sql, Composed) and len(sql.encode()) <= max_bytes:
         # If this fails, the parser reports the error with its position.
         with suppress(UnsupportedQuery, RecursionError):
             if (assembled := assemble(sql)) is not None:
-                return _checked(assembled, tenant, quota)
-    source = Source(plain(sql))
+                return _checked(assembled, tenant, quota, max_bytes)
+    source = Source(plain(sql), max_bytes)
     counts = check_tree(source.nodes, quota)
     return _statement(source.text, source.nodes, counts, source.check(), source, tenant)
 
 
-def _checked(assembled: Assembled, tenant: TenantId, quota: Quota) -> ParsedQuery:
+def _checked(assembled: Assembled, tenant: TenantId, quota: Quota, max_bytes: int) -> ParsedQuery:
     text, nodes = assembled.text, nodes_of(assembled.tree)
     # The limits on nesting, the parameters and the session's functions are defined on tokens.
     needs_tokens = nodes[-1].depth > MAX_UNARY_RUN or _MARK_OR_SESSION_CALL.search(text.lower())
-    tokens = Tokens(text) if needs_tokens else None
+    tokens = Tokens(text, max_bytes) if needs_tokens else None
     if tokens is not None and tokens.text != text:
         raise InvariantViolated("The SQL of an assembled statement is not normalized.")
     return _statement(text, nodes, check_tree(nodes, quota), assembled.omitted, tokens, tenant)

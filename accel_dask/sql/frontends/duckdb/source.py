@@ -22,7 +22,16 @@ from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
 from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
 from accel_dask.sql.functions.table import CLOCK_WORDS, IMPLIED_WORDS, SIZED
 from accel_dask.sql.lexer.keywords import RESERVED
-from accel_dask.sql.tree import CATALOG, LEAVES, SPAN, Edit, Omitted, ParameterMark, called
+from accel_dask.sql.tree import (
+    CATALOG,
+    LEAVES,
+    MAX_TEXT_BYTES,
+    SPAN,
+    Edit,
+    Omitted,
+    ParameterMark,
+    called,
+)
 
 SESSION_CALLS: Final = frozenset(
     ["current_catalog", "current_database", "current_schema", "current_user", "session_user"]
@@ -43,8 +52,8 @@ class Tokens:
         QueryError: See `tokenize`.
     """
 
-    def __init__(self, sql: str) -> None:
-        self._tokens, self.lexemes, firsts = tokenize(sql)
+    def __init__(self, sql: str, max_bytes: int = MAX_TEXT_BYTES) -> None:
+        self._tokens, self.lexemes, firsts = tokenize(sql, max_bytes)
         while self.lexemes and self.lexemes[-1].text == ";":
             del self._tokens[-1], self.lexemes[-1], firsts[-1]
         self.text, self.starts = render(self.lexemes)
@@ -111,8 +120,8 @@ class Source(Tokens):
         QueryError: See `tokenize` and `parse_statement`.
     """
 
-    def __init__(self, sql: str) -> None:
-        super().__init__(sql)
+    def __init__(self, sql: str, max_bytes: int = MAX_TEXT_BYTES) -> None:
+        super().__init__(sql, max_bytes)
         self.tree: Final = parse_statement(sql, self._tokens, self.lexemes, self._spans)
         self.nodes: Final = nodes_of(self.tree)
         for node in self.nodes:  # Most arguments are None, which slows every copy and traversal.
