@@ -35,7 +35,7 @@ from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, parameter_of
 from accel_dask.sql.types import Kind, Type
 
-MAX_CONJUNCTS: Final = 16
+_MAX_CONJUNCTS: Final = 16
 _KINDS: Final = frozenset([Kind.BOOLEAN, Kind.INTEGER, Kind.DECIMAL, Kind.FLOAT, Kind.TEXT])
 """Dates and times are excluded, because rollup matching needs their conditions in the tile."""
 
@@ -155,7 +155,7 @@ class Arguments(NamedTuple):
 
 def split(conjuncts: Conjuncts, is_filter: Callable[[Part], bool]) -> Split | None:
     """Divide a statement into a tile and the conjuncts for which `is_filter` holds, if any."""
-    if not 1 < len(conjuncts.spans) <= MAX_CONJUNCTS:
+    if not 1 < len(conjuncts.spans) <= _MAX_CONJUNCTS:
         return None
     runs: list[tuple[int, int]] = []
     filters = []

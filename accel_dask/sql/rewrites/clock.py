@@ -7,6 +7,9 @@ that it is compared with; see `time_ranges`. The caller reads the clock, and pas
 
 All calls in a statement must return the same time. Therefore, if one call cannot be replaced, the
 whole statement is left unchanged.
+
+Statistics, which include hidden rows, decide whether a range is used. A statement therefore gets
+its ranges only if it is within the limits of the gate both with and without them.
 """
 
 from __future__ import annotations
@@ -59,8 +62,8 @@ from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called, span_of, whole_chain
 from accel_dask.sql.zone_rules import Zones
 
-RANGE_LEVELS: Final = 2
-"""How much deeper `(t >= CAST(...) AND ...)` can be than the comparison that it replaces."""
+_TIME_BYTES: Final = 64
+"""The maximum length of a `time_literal`."""
 _CALLED: Final = frozenset([*CLOCK_FUNCTIONS, *CLOCK_WORDS, "timezone"])
 _SAMPLE: Final = instant_of(dt.datetime(2024, 5, 15, 12, 0, 10))  # noqa: DTZ001 - UTC
 """A time at which an expression is evaluated to find out whether it can be evaluated."""
@@ -93,6 +96,8 @@ class ClockTemplate(NamedTuple):
     reads_clock: bool = False
     words: frozenset[str] = frozenset()
     """The keywords that were replaced, such as `current_date`; see `may_be_column`."""
+    growth: int = 0
+    """The most bytes that a `simpler` template adds to the statement."""
     simpler: ClockTemplate | None = None
     """A template that replaces less, for the times at which this one cannot be filled."""
 
@@ -200,11 +205,11 @@ def clock_template(
         [[]] if zones and any(map(conversion_of, compiler.calls)) else []
     )
     periods = [*compiler.periods(zones, routes, ordinary_ticks)] if has_functions else []
-    if periods and has_room(parsed, RANGE_LEVELS):
+    if periods and has_room(parsed):
         variants.append(periods)
     for comparisons in variants:
         if (template := compiler.template(zones, comparisons)).sql not in (None, best.sql):
-            best = template._replace(simpler=best)
+            best = template._replace(simpler=best, growth=_TIME_BYTES * len(compiler.calls))
     return best
 
 

@@ -1,7 +1,7 @@
 """Result versions, which let a client check whether its copy of a result is current.
 
 A version is a signed digest of the result cache's key. It is the same on every gateway of a
-cluster, and reveals nothing about the rewritten statement or the shards.
+cluster. It reveals only whether two results have the same rewritten statement and data.
 """
 
 from __future__ import annotations

@@ -15,17 +15,15 @@ from accel_dask.errors import QueryError, RoutingError, StaleEpoch
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.query_planner.filters import MAX_CONJUNCTS, Split, conjunct_literals
+from accel_dask.query_planner.filters import Split, conjunct_literals
 from accel_dask.query_planner.prune.bounds import in_microseconds, unix_ticks, value_range
 from accel_dask.query_planner.rollup.stored import has_function_of
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import SECOND
-from accel_dask.sql.frontends.duckdb.checks import MAX_TREE_DEPTH
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.lexer.fingerprint import MAX_BYTES, Fingerprint
 from accel_dask.sql.rewrites.clock import (
-    RANGE_LEVELS,
     ClockTemplate,
     clock_template,
     may_be_column,
@@ -156,9 +154,13 @@ def _filled(
         # If the translator or a batch has read the clock, the calls must agree with it at any cost.
         sql = one.fill(values, now) if one.is_reusable or query.now else None
         is_required = query.now and not one.uses_types  # A range is never required.
-        if sql and (is_required or len(sql.encode(errors="replace")) <= MAX_BYTES):
+        if sql and (is_required or max(_size(sql), _size(query.sql) + one.growth) <= MAX_BYTES):
             return one, sql
     return template, None
+
+
+def _size(sql: str) -> int:
+    return len(sql.encode(errors="replace"))
 
 
 class _Compiler(NamedTuple):
@@ -232,9 +234,7 @@ class _Compiler(NamedTuple):
         )
         # Pulling up a subquery changes the meaning of the names in a filter.
         may_merge = simpler and compared_outputs(parsed)
-        # Each filter can use up one of the levels that a range needs.
-        is_deep = parsed.nodes[-1].depth + MAX_CONJUNCTS + RANGE_LEVELS > MAX_TREE_DEPTH
-        conjuncts = frozenset[int]() if may_merge or is_deep else conjunct_literals(parsed)
+        conjuncts = frozenset[int]() if may_merge else conjunct_literals(parsed)
         return _Compiled(template, tables, _types(routes), simpler, parsed.fixed, conjuncts)
 
     def _known(self, statement: Fingerprint) -> _Compiled | None:

@@ -70,16 +70,19 @@ def parse(
         raise
 
 
-def has_room(parsed: ParsedQuery, levels: int) -> bool:
-    """Return whether the gate would accept `parsed` inside this many `levels` of parentheses."""
-    depth = parsed.nodes[-1].depth + levels
+def has_room(parsed: ParsedQuery) -> bool:
+    """Return whether `parsed` is far enough from the limits on depth and nesting to be rewritten.
+
+    The rewrite can add two levels of parentheses. If `parsed` is a tile, its filters fit too.
+    """
+    depth = parsed.nodes[-1].depth + 2
     try:
         # The word `case` counts as nesting even if it is a name, which adds no depth to the tree.
         if depth + parsed.text.lower().count("case") > MAX_UNARY_RUN:
-            tokenize("(" * levels + parsed.text)
+            tokenize("((" + parsed.text)
     except TextLimit:
         return False
-    return depth <= MAX_TREE_DEPTH
+    return depth <= 0.9 * MAX_TREE_DEPTH
 
 
 def _parse(sql: str, tenant: TenantId, quota: Quota, max_bytes: int) -> ParsedQuery:
