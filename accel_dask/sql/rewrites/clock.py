@@ -388,6 +388,8 @@ def _largest_time(
         or isinstance(node, _SUBQUERY_PARTS)
         or operands_of(node)
     ):
+        if isinstance(node, exp.Connector) and node.find(exp.Column):
+            break  # Otherwise each level of a long chain would be compiled.
         if id(node) not in evaluators:
             value = (new := evaluator(node, with_clock=True, zones=zones))(values)
             evaluators[id(node)] = new if value and value.kind in TIMES else None

@@ -10,7 +10,7 @@ literal more freely than a column with the same value.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from sqlglot import exp
@@ -39,7 +39,10 @@ def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
     parsed = names.parsed
     if not names.bindings.is_complete or not any(map(_is_constant, parsed.find_all(exp.Select))):
         return
-    room = _MAX_ADDED_CHARACTERS
+    room, inputs = (
+        _MAX_ADDED_CHARACTERS,
+        {id(one): Inputs(one, names) for one in parsed.find_all(exp.Select)},
+    )
     for node in parsed.find_all(exp.Column, exp.Subquery):
         if room < 0:
             return
@@ -47,7 +50,7 @@ def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
             _is_in_condition(node) or _is_in_period(node, names)
         ):
             continue
-        value = _of_column(node, names) if isinstance(node, exp.Column) else _selected(node, names)
+        value = _selected(node, names, inputs)
         if value is None:
             continue
         # A constant that can be evaluated cannot fail, so it reveals nothing about hidden rows.
@@ -136,7 +139,7 @@ def _may_be_key(node: exp.Expr) -> bool:
     return False
 
 
-def _of_column(column: exp.Column, names: Names) -> exp.Expr | None:
+def _of_column(column: exp.Column, names: Names, inputs: Mapping[int, Inputs]) -> exp.Expr | None:
     """Return the constant expression that `column` has in every row, if there is one."""
     bindings, select = names.bindings, column.parent_select
     if (key := bindings.find(column)) is None or select is None:
@@ -144,21 +147,23 @@ def _of_column(column: exp.Column, names: Names) -> exp.Expr | None:
     source, name = key
     items = (clause.this for clause in clauses_of(select, "from_", "joins"))
     body = next((body_of(one) for one in items if bindings.sources.get(id(one)) is source), None)
-    if body is None or not _is_constant(body) or not Inputs(select, names).can_replace(column):
+    if body is None or not _is_constant(body) or not inputs[id(select)].can_replace(column):
         return None
     members = bindings.scopes[id(select)].members
     is_certain = any(member.source is source and member.is_certain for member in members)
     return bare(body.expressions[source.output.names.index(name)]) if is_certain else None
 
 
-def _selected(subquery: exp.Expr, names: Names) -> exp.Expr | None:
-    """Return the constant expression that a scalar subquery selects, if there is one."""
-    select = subquery.this
-    if not (isinstance(select, exp.Select) and has_only(subquery, "this")):
+def _selected(node: exp.Expr, names: Names, inputs: Mapping[int, Inputs]) -> exp.Expr | None:
+    """Return the constant expression that a column or scalar subquery has, if there is one."""
+    if isinstance(node, exp.Column):
+        return _of_column(node, names, inputs)
+    select = node.this
+    if not (isinstance(select, exp.Select) and has_only(node, "this")):
         return None
     if not has_only(select, "expressions", "from_") or len(select.expressions) != 1:
         return None
     item = bare(select.expressions[0])
     if isinstance(item, exp.Column):
-        return _of_column(item, names)
+        return _of_column(item, names, inputs)
     return item if _is_constant(select) else None

@@ -442,7 +442,9 @@ def test_range_leaves_room_for_the_rest_of_the_statement(
 
 
 @pytest.mark.parametrize("connective", [" OR ", " AND "])
-@pytest.mark.parametrize("term", ["year(started) <> {}", "epoch(started) > {}"])
+@pytest.mark.parametrize(
+    "term", ["year(started) <> {}", "epoch(started) > {}", "started < now() + INTERVAL 1{} DAY"]
+)
 def test_calls_for_a_long_chain_grow_linearly(
     gateway: PlanningGateway, term: str, connective: str
 ) -> None:
@@ -455,3 +457,17 @@ def test_calls_for_a_long_chain_grow_linearly(
         calls.append(sum(one.callcount for one in profile.getstats()))
         assert gateway.world.run(plan).rows == ["(11520,)"]
     assert calls[1] < 4.5 * calls[0]
+
+
+def test_calls_for_many_uses_of_a_constant_grow_linearly(gateway: PlanningGateway) -> None:
+    """The select list was once analyzed for each use."""
+    calls = []
+    for count in (40, 160):
+        items = (f"count(*) FILTER (WHERE sold > since + {n}) AS n{n}" for n in range(count))
+        sql = (
+            f"WITH p AS (SELECT DATE '2024-01-01' AS since) SELECT {', '.join(items)} FROM sales, p"
+        )
+        with cProfile.Profile() as profile:
+            gateway.plan(sql)
+        calls.append(sum(one.callcount for one in profile.getstats()))
+    assert calls[1] < 4.7 * calls[0]
