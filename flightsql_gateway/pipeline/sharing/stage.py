@@ -20,6 +20,7 @@ from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
+from flightsql_gateway.pipeline.requests.query import Authorization
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.sharing.pages import Member, Pages, ScanRun
 from flightsql_gateway.pipeline.sharing.rows import SharedRows
@@ -99,12 +100,13 @@ class SharedScans:
         fails there, so the two users must be allowed to see the same rows. The limits must be equal
         too, or a client with low limits would suspend the shared scans of the others.
         """
-        query, principal, claims = running.query, running.query.principal, None
+        query, principal, claims, views = running.query, running.query.principal, None, None
         if principal.is_restricted:
             claims = only_claims(principal, self._access.claims_used(principal, running.table))
+            views = query.authorization and _views(query.authorization)
         access = running.table.access_of(principal.tenant)
         roles = access.in_effect(principal.roles, principal.endpoint)
-        return roles, claims, query.is_rewritten, query.options.limits
+        return roles, claims, views, query.is_rewritten, query.options.limits
 
     def _shared(
         self,
@@ -181,3 +183,15 @@ class SharedScans:
                 pages.suspend(member, run)
         finally:
             pages.end(member, run, rows, memory)
+
+
+def _views(authorization: Authorization) -> Hashable:
+    """Return a value that is equal for statements that read each dataset through the same view.
+
+    One view can show a column only for some rows, while another view shows other rows. If a
+    statement reads a dataset in two ways, the names do not tell which table has which rows.
+    """
+    relations = {one.id.name: one for one in authorization.relations}
+    views = frozenset([name for name, one in relations.items() if one.is_view])
+    datasets = [name for one in relations.values() for name in one.datasets]
+    return hash(authorization.statement) if views and len({*datasets}) < len(datasets) else views

@@ -228,6 +228,16 @@ def test_tile_that_needs_its_own_condition_returns_to_its_own_page(site: Site) -
         assert site.show_later(end, tiles) == [False, True, False]
 
 
+def test_prediction_keeps_a_condition_that_all_statements_have(site: Site) -> None:
+    for end in (10, 11):
+        site.show_later(end, (*PAGE, KNOWN))
+    site.now += 2 * pages.GAP_SECONDS
+    # The own condition of KNOWN has become part of every statement, as a new row policy would.
+    for tile in (KNOWN, *[one.replace("{}", "{} AND carrier <> 'none'") for one in PAGE]):
+        site.rows(tile, 12)
+    assert not any("accel_test" in ticket.sql for ticket in site.executor.tickets[-3:])
+
+
 def test_scan_that_exceeds_a_limit_is_not_repeated(site: Site) -> None:
     def refuse(ticket: Ticket) -> None:
         if is_shared(ticket):

@@ -166,6 +166,20 @@ def test_tiles_are_predicted_only_from_users_who_see_the_same_rows(site: AccessS
     assert shared == [False, False, True]
 
 
+def test_tile_of_one_view_never_runs_on_the_rows_of_another(
+    site: AccessSite, end_pages: Callable[[], None]
+) -> None:
+    site.define_view("every_price", "SELECT ts, price FROM sales")
+    site.define_view("some_stores", "SELECT ts, store FROM sales WHERE channel = 'web'")
+    user = site.grantee(Grant(table="every_price"), Grant(table="some_stores"))
+    tiles = [f"SELECT {name}(price) FROM every_price WHERE {{where}}" for name in ("min", "sum")]
+    tiles.append("SELECT max(store) FROM some_stores WHERE {where}")
+    for _ in range(3):
+        end_pages()
+        show(site, [PORTABLE[0].replace("sales", "every_price"), *tiles], new_period(), user)
+    assert shared_by(site, 4) == [0, 2, 2, 0]
+
+
 def test_limit_that_is_out_of_range_fails(site: AccessSite) -> None:
     tile = PORTABLE[3].replace("LIMIT 3", f"LIMIT {2**63}")
     for where in (new_period(), new_period()):
