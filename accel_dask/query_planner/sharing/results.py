@@ -53,7 +53,7 @@ class Result(NamedTuple):
     order: Sequence[tuple[str, str]]
     """Each expression in ORDER BY, with its direction and the position of NULLs."""
     unused: Sequence[str] = ()
-    """The items of a subquery. They are computed too, so that an invalid one fails the scan."""
+    """A subquery's items and sort keys, which are computed so that invalid ones fail the scan."""
 
 
 def aggregating_select(names: Names) -> exp.Select | None:
@@ -117,6 +117,8 @@ def result_of(select: exp.Select, names: Names, text: SplicedText, edits: list[E
     is_plain = scope.is_plain and scope.is_known and not opaque_part(outer)
     if not is_plain or clauses_of(select, "with_", "limit", "offset"):
         raise NotMergeable("the outer query does not simply read all groups of its subquery")
+    if where and (calls_in(where) or where.find(exp.Window)):
+        raise NotMergeable("DuckDB rejects an aggregate or a window function in WHERE")
     if has_windows[1] and (has_windows[0] or inner.having):
         raise NotMergeable("the outer query has a window over a window or over selected groups")
 
@@ -147,7 +149,8 @@ def result_of(select: exp.Select, names: Names, text: SplicedText, edits: list[E
         raise NotMergeable("DuckDB can apply a condition of the outer query before it groups")
     own = _result(outer, names, text, replaced, where, inner.items if _is_star(outer) else ())
     having = " AND ".join([f"({sql})" for sql in (inner.having, own.having) if sql])
-    return Result(own.items, having, own.order or inner.order, inner.items)
+    unused = [*inner.items, *[by for by, _ in inner.order]]
+    return Result(own.items, having, own.order or inner.order, unused)
 
 
 def _result(

@@ -57,11 +57,11 @@ from accel_dask.sql.bind.columns import UsedColumns
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.cache import LockProvider, Memo
-from accel_dask.sql.calls import calls_in, row_of
+from accel_dask.sql.calls import calls_and_columns, calls_in, row_of
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.functions.table import GROUPING_FUNCTIONS
 from accel_dask.sql.log_privacy import without_text
-from accel_dask.sql.nodes import opaque_part
+from accel_dask.sql.nodes import clauses_of, opaque_part
 from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, table_edit
 from accel_dask.sql.templates import SqlTemplate
 
@@ -380,6 +380,10 @@ def _check(select: exp.Select, names: Names, start: int, end: int) -> None:
         raise NotMergeable("an aggregate depends on the order of the rows")
     if not GROUPING_FUNCTIONS.isdisjoint(parsed.calls):
         raise NotMergeable("the query calls GROUPING")
+    if any(group.args.get("all") for group in clauses_of(select, "group")):
+        for found in map(calls_and_columns, select.expressions):
+            if len({isinstance(node, exp.Column) for node in found}) > 1:
+                raise NotMergeable("GROUP BY ALL rejects an item with a column beside an aggregate")
 
 
 def _key_columns(

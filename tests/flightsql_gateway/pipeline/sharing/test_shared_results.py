@@ -188,6 +188,23 @@ def test_limit_that_is_out_of_range_fails(site: AccessSite) -> None:
             show(site, [tile], where)
 
 
+@pytest.mark.parametrize(
+    "tile",
+    [
+        f"SELECT * FROM ({GROUPS}) WHERE max(store) < total",
+        f"SELECT * FROM ({GROUPS}) WHERE rank() OVER (ORDER BY total) = 1",
+        f"SELECT * FROM ({GROUPS} ORDER BY upper(store)) ORDER BY 1, 2",
+        "SELECT store, store + count(*) FROM sales WHERE {where} GROUP BY ALL",
+        "SELECT store, sum(store) OVER () + count(*) FROM sales WHERE {where} GROUP BY ALL",
+    ],
+)
+def test_invalid_tile_fails_on_a_known_page(site: AccessSite, tile: str) -> None:
+    show(site, PORTABLE, new_period(" AND price > 3"))
+    show(site, PORTABLE[:1], where := new_period(" AND price > 3"))
+    with pytest.raises(QueryError):
+        show(site, [tile], where)
+
+
 def _respelled(where: str) -> Iterator[tuple[str, str]]:
     """Yield each tile with an equivalent condition that no other statement has."""
     return ((tile, f"{where} AND store > -{next(_numbers)}") for tile in PORTABLE)
