@@ -269,6 +269,11 @@ def test_other_statements_run_alone(
             "SELECT store, sum(price) / sum(sum(price)) OVER (), rank() OVER (ORDER BY min(price)) "
             "FROM sales WHERE {where} GROUP BY 1 ORDER BY 1"
         ),
+        "SELECT count(*) AS ts, sum(price) AS price FROM sales WHERE {where}",
+        (
+            "SELECT struct_pack(Store), struct_pack(s.STORE) FROM sales s WHERE {where} "
+            "GROUP BY store ORDER BY store"
+        ),
         f"SELECT * FROM ({GROUPS} ORDER BY 3 DESC) LIMIT 4",
         f"SELECT total, g.store FROM ({GROUPS}) AS g WHERE NOT total IS NULL ORDER BY 1, 2 LIMIT 9",
         f"SELECT store, -total FROM ({GROUPS} HAVING store > 1) WHERE total > 33000 ORDER BY 2",
