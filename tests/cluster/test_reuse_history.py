@@ -41,6 +41,7 @@ from reuse_lake import (
     LEFT_JOINS,
     PAGE_ROLLUPS,
     ROLLUP_OF,
+    SHARING,
     ShopLake,
     Tile,
     by_store,
@@ -392,6 +393,8 @@ class History:
         reuse, datasets = seen.receipt["reuse"], seen.receipt["datasets"]
         self.counts[reuse] += 1
         self.counts[f"{seen.tile.protocol} hit"] += reuse == "hit"
+        if seen.tile.kind in SHARING:
+            self.counts[seen.tile.kind] += bool(seen.receipt["shared_by"])
         self.counts["merged"] += any(used["same_rows_as"] for used in datasets)
         self.counts["cold"] += any(used["cold_shards"] for used in datasets)
         for kind in ("declared", "auto"):
@@ -609,6 +612,7 @@ def run_history(
         print(counts)
         for kind in ("flight hit", "postgres hit", "mysql hit", "declared", "auto", "merged"):
             assert counts[kind] > rounds, kind
+        assert all(counts[kind] for kind in SHARING), counts
         assert counts["pruned"]
         assert counts["cold"]
         assert counts["scan"]

@@ -272,6 +272,14 @@ KINDS: Final = {
     ),
 }
 """A tile for each kind of query that a rollup can serve."""
+SHARING: Final = {
+    "own condition": "SELECT sum(price) AS total FROM sales WHERE {when} AND channel = 'c1'",
+    "outer query": (
+        "SELECT g.channel, sum(g.n) OVER (ORDER BY g.channel) AS n FROM (SELECT s.channel, "
+        "sum(s.price) AS n FROM sales AS s WHERE {when} GROUP BY 1) AS g ORDER BY 1"
+    ),
+}
+"""A tile for each kind of query that shares a scan although it differs from the rest of a page."""
 _PAGE: Final = (
     *_TILES[:3],
     "SELECT count(*) FILTER (WHERE payload->>'kind' = 'buy') AS n FROM sales WHERE {when}",
@@ -363,7 +371,7 @@ def page(rng: random.Random, *, whole_days: bool = False) -> list[Tile]:
     when += " AND (channel IS NULL OR channel <> 'c2')"
     return [
         *(Tile(sql.format(when=when, t="ts")) for sql in _PAGE),
-        *(Tile(sql.format(when=when), kind=kind) for kind, sql in KINDS.items()),
+        *(Tile(sql.format(when=when), kind=kind) for kind, sql in (KINDS | SHARING).items()),
     ]
 
 
