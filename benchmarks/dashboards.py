@@ -37,6 +37,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from datetime import date, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -47,7 +48,7 @@ from dashboard_load import servers, throughput, workload
 from dashboard_load.client import Pools, Request, Run, connect, fetch, wrong_results
 from dashboard_load.data import DAY, END, SORT_KEYS, START, Change, Source, generate, open_source
 from dashboard_load.database import Database, preload
-from dashboard_load.pages import PAGE, new_pages
+from dashboard_load.pages import COMPARISONS, PAGE, VARIATIONS, new_pages
 from dashboard_load.report import Measurement, check_sample, is_right, note, p99, report
 from dashboard_load.schemas import SCHEMAS, converted
 from dashboard_load.servers import TENANT, Accel
@@ -136,7 +137,7 @@ def page(options: argparse.Namespace) -> Iterator[Measurement]:
     """Send one page after another. The cluster and DuckDB take turns with the same pages."""
     database = converted(options.data, options.rows, options.schema)
     schema, fixed = SCHEMAS[options.schema], options.where
-    pages = new_pages(schema, options.seed, compares=options.compare, fixed=fixed)
+    pages = new_pages(schema, options.seed, others=options.others, fixed=fixed)
     cpu, plain_cpu, latencies, plain_latencies, sent = Counter[str](), 0.0, [], [], []
     with (
         database.open() as plain,
@@ -494,7 +495,9 @@ def parse_options() -> argparse.Namespace:
     add("--seconds", type=float, help="length of each measurement, round or window")
     throughput.add_options(parser)
     add("--schema", choices=SCHEMAS, default="sales", help="page: names, types and spellings")
-    add("--compare", action="store_true", help="page: five tiles compare periods or fill gaps")
+    replacing = partial(add, dest="others", action="store_const", default={})
+    replacing("--compare", const=COMPARISONS, help="page: five tiles compare periods or fill gaps")
+    replacing("--varied", const=VARIATIONS, help="page: five tiles add conditions or outer queries")
     add("--where", nargs="+", default=(), help="page: conditions for all tiles, as in 'price > 5'")
     add("--viewers", type=int, default=60, help="viewers: size of a batch, a multiple of 12")
     add("--outliers", action="store_true", help="viewers: add sales in the years 1970 and 9999")

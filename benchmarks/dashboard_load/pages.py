@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, date, datetime, timedelta
 from typing import Final
 
@@ -40,6 +40,18 @@ COMPARISONS: Final = {
     "AND sold_on >= DATE '{start}' AND sold_on < DATE '{end}'{filters} GROUP BY 1 ORDER BY 1",
 }  # fmt: skip
 """Tiles that compare a period with the previous one or fill gaps, by the tile that they replace."""
+_PERIOD: Final = "FROM sales WHERE sold_on >= DATE '{start}' AND sold_on < DATE '{end}'{filters}"
+VARIATIONS: Final = {
+    "revenue": f"SELECT sum(price * (1 - discount)) AS total {_PERIOD} AND status <> 'returned'",
+    "returned items": f"SELECT sum(quantity) AS total {_PERIOD} AND status = 'returned'",
+    "revenue by day": "WITH d AS (SELECT sold_on, sum(price * (1 - discount)) AS total "
+    f"{_PERIOD} GROUP BY 1) SELECT sold_on, sum(total) OVER (ORDER BY sold_on) FROM d ORDER BY 1",
+    "top countries": "SELECT country, count(*) AS total, sum(count(*)) OVER () AS overall "
+    f"{_PERIOD} GROUP BY 1 ORDER BY 2 DESC, 1",
+    "top channels": "SELECT g.channel, g.total FROM (SELECT channel, sum(quantity) AS total "
+    f"{_PERIOD} GROUP BY 1) AS g WHERE NOT g.total IS NULL ORDER BY 2 DESC, 1 LIMIT 1001",
+}  # fmt: skip
+"""Tiles with their own conditions, windows or outer queries, by the tile that they replace."""
 
 
 def new_periods(rng: random.Random) -> Iterator[tuple[date, date]]:
@@ -67,11 +79,11 @@ def tile(name: str, conditions: Iterable[str]) -> str:
 
 
 def new_pages(
-    schema: Schema, seed: object, *, compares: bool = False, fixed: Sequence[str] = ()
+    schema: Schema, seed: object, *, others: Mapping[str, str], fixed: Sequence[str] = ()
 ) -> Iterator[Page]:
     """Yield pages that each have a new period. Every second page has one or two filters.
 
-    All pages also have the conditions `fixed`.
+    All pages also have the conditions `fixed`. The `others` replace some of the tiles.
     """
     rng = random.Random(str(seed))
     for number, (start, end) in enumerate(new_periods(rng)):
@@ -79,6 +91,6 @@ def new_pages(
         conditions += random_filters(rng, number % 2 * rng.randint(1, 2))
         tiles = {name: tile(name, conditions) for name in PAGE}
         before, filters = start - (end - start), " AND ".join(["", *conditions[1:]])
-        for name, sql in COMPARISONS.items() if compares else ():
+        for name, sql in others.items():
             tiles[name] = sql.format(before=before, start=start, end=end, filters=filters)
         yield Page(0, "", tuple(Statement(schema.spell(sql), name) for name, sql in tiles.items()))
