@@ -21,8 +21,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
+import duckdb
 from adbc_driver_flightsql import dbapi
-from executor_builders import EPOCH, TENANT, make_shard, make_spec, make_ticket, signed
+from executor_builders import EPOCH, SALES, TENANT, make_shard, make_spec, make_ticket, signed
 from pyarrow import flight
 
 from accel_dask.config import StoreSettings
@@ -51,7 +52,8 @@ def processes(directory: Path) -> Iterator[tuple[RunningExecutor, ShardId, bytes
     """Start the processes and yield the executor, its shard, the ticket key and the gateway URL."""
     shard_dir = directory / "shards"
     shard_dir.mkdir()
-    shard = make_shard(shard_dir)
+    shard, rows = make_shard(shard_dir), duckdb.sql(SALES)
+    columns = tuple(Column(name=name, type=str(kind)) for name, kind, *_ in rows.description)
     with EmbeddedEtcd(directory / "etcd", 1, allow_faulty=True) as etcd:
         settings = StoreSettings(endpoints=etcd.endpoints, prefix="/accel/benchmark/v1")
         with open_store(settings) as store:
@@ -75,7 +77,7 @@ def processes(directory: Path) -> Iterator[tuple[RunningExecutor, ShardId, bytes
                         sequence=1,
                         state=EpochState.READY,
                         replicas=1,
-                        columns=(Column(name="id", type="BIGINT"),),
+                        columns=columns,
                         shards=(ShardSummary(shard_id=shard, rows=None, source_bytes=0),),
                     ),
                     Serving(tenant=TENANT, dataset="sales", epoch=EPOCH, since_ns=0),
