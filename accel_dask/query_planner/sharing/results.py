@@ -42,6 +42,12 @@ SET: Final = "accel_set"
 _MAX_COUNT: Final = 2**63 - 1
 """DuckDB rejects a larger LIMIT or OFFSET."""
 _OUTER_CLAUSES: Final = "with_", "expressions", "from_", "where", "order", "limit", "offset"
+_SAFE: Final = (
+    exp.Alias, exp.Cast, exp.Coalesce, exp.Column, exp.DataType, exp.DataTypeParam, exp.Having,
+    exp.Identifier, exp.Literal, exp.Not, exp.Null, exp.Order, exp.Ordered, exp.Paren,
+    exp.Predicate, exp.Where,
+)  # fmt: skip
+"""The nodes that hardly ever fail. Keeping them from other groups would cost a tenth of a scan."""
 
 
 class Result(NamedTuple):
@@ -54,6 +60,8 @@ class Result(NamedTuple):
     """Each expression in ORDER BY, with its direction and the position of NULLs."""
     unused: Sequence[str] = ()
     """A subquery's items and sort keys, which are computed so that invalid ones fail the scan."""
+    can_fail: bool = False
+    """Whether an expression might fail for other groups, for example by dividing by zero."""
 
 
 def aggregating_select(names: Names) -> exp.Select | None:
@@ -150,7 +158,9 @@ def result_of(select: exp.Select, names: Names, text: SplicedText, edits: list[E
     own = _result(outer, names, text, replaced, where, inner.items if _is_star(outer) else ())
     having = " AND ".join([f"({sql})" for sql in (inner.having, own.having) if sql])
     unused = [*inner.items, *[by for by, _ in inner.order]]
-    return Result(own.items, having, own.order or inner.order, unused)
+    return Result(
+        own.items, having, own.order or inner.order, unused, inner.can_fail or own.can_fail
+    )
 
 
 def _result(
@@ -161,7 +171,8 @@ def _result(
     condition: exp.Expr | None,
     starred: Sequence[str],
 ) -> Result:
-    for part in (*value_parts(select), *filter(None, [condition])):
+    parts = *value_parts(select), *filter(None, [condition])
+    for part in parts:
         if part.find(exp.Query) or any(row.returns_rows for row in map(row_of, part.walk()) if row):
             raise NotMergeable("a subquery or a function that returns rows reads the groups")
     edits = [*_window_edits(select, text, is_filtered=condition is not None), *edits]
@@ -171,7 +182,10 @@ def _result(
 
     items = starred or [merged(bare(item)) for item in select.expressions]
     having = merged(condition.this) if condition else ""
-    return Result(items, having, [*_order(select, names, items, merged)])
+    replaced = {(edit.start, edit.end) for edit in edits}
+    nodes = (x for part in parts for x in part.walk(prune=lambda x: text.span(x) in replaced))
+    can_fail = any(not isinstance(x, _SAFE) and text.span(x) not in replaced for x in nodes)
+    return Result(items, having, [*_order(select, names, items, merged)], can_fail=can_fail)
 
 
 def _window_edits(select: exp.Select, text: SplicedText, *, is_filtered: bool) -> Iterator[Edit]:

@@ -18,6 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.distribute.templates import Run
 from accel_dask.query_planner.plan import Fragment
 from accel_dask.query_planner.prune.outliers import typical_range
@@ -113,10 +114,13 @@ def _groups(columns: Iterable[KeyColumn], run: Run) -> float:
     )
 
 
+def _indexes(route: DatasetRoute) -> dict[str, int]:
+    return {column.name: index for index, column in enumerate(route.columns)}
+
+
 def _distinct_values(scan: Scan, name: str, grain: str) -> float:
     route = scan.route
-    index = next((n for n, column in enumerate(route.columns) if column.name == name), None)
-    if index is None:
+    if (index := route.derive(_indexes).get(name)) is None:
         return math.inf
     count = (route.distinct_values and route.distinct_values[index]) or math.inf
     times = typical_range(route, index, [_largest_shard(scan)]) if grain else None
@@ -148,7 +152,9 @@ def shared_scan(tiles: Sequence[Tile], run: Run, alone: Fragment) -> SharedScan:
     inner = ", ".join([f"{sql} AS {name}" for name, sql in (by | partials).items()])
     by_keys = f" GROUP BY {', '.join([str(n + 1) for n in range(len(by))])}" if by else ""
     groups = f"SELECT {inner} {source} AND {_conjunction(where) or 'true'}{by_keys}"
-    outputs = dict.fromkeys([sql for tile in tiles for sql in tile.outputs])
+    outputs: dict[str, bool] = {}
+    for tile in tiles:
+        outputs |= {sql: tile.template.can_fail and outputs.get(sql, True) for sql in tile.outputs}
     sql = _merged(groups, [*keys, *partials], [*sets.values()], outputs)
     hot = tuple([executor for executor in alone.candidates if not executor.is_cold])
     fragment = replace(alone, sql=restore_parameters(sql), candidates=hot)
@@ -160,13 +166,14 @@ def _conjunction(conditions: Iterable[str]) -> str:
 
 
 def _merged(
-    groups: str, columns: Sequence[str], sets: Sequence[GroupingSet], outputs: Iterable[str]
+    groups: str, columns: Sequence[str], sets: Sequence[GroupingSet], outputs: Mapping[str, bool]
 ) -> str:
     """Return the statement that merges the rows of `groups` for each of the `sets`.
 
     It repeats each row for each set, with NULL for the other keys, and aggregates once. GROUPING
     SETS would give each set a hash table and a pipeline, which costs more than the scan of a
-    rollup. The sets without keys must be first.
+    rollup. The sets without keys must be first. `outputs` maps each expression to whether it can
+    fail for the groups of other tiles.
     """
 
     def only_for(some: Sequence[GroupingSet], sql: str) -> str:
@@ -178,9 +185,8 @@ def _merged(
         some = [one for one in sets if name in one.keys]
         repeated.append(f"{only_for(some, name)} AS {name}" if some else name)
         grouped += [name] if some else []
-    for number, sql in enumerate(outputs):
-        # An expression could fail for the groups of other tiles, for example by dividing by zero.
-        some = [one for one in sets if sql in one.outputs or sql in grouped]
+    for number, (sql, can_fail) in enumerate(outputs.items()):
+        some = [one for one in sets if sql in one.outputs or not can_fail]
         selected.append(f"{only_for(some, sql)} AS accel_{number}")
     rows = (
         f"SELECT {', '.join(repeated)} FROM ({groups}) AS accel_groups, "  # noqa: S608 - the users' SQL

@@ -136,6 +136,8 @@ class TileTemplate:
     having: Template | None
     order: tuple[tuple[Template, str], ...]
     """Each expression in ORDER BY, with its direction and the position of NULLs."""
+    can_fail: bool
+    """See `Result.can_fail`."""
     offset: int
     limit: int | None
     size: int
@@ -360,6 +362,7 @@ def _compile(names: Names, run: Run, context: PlanContext) -> TileTemplate:
         unused=tuple(map(placeholders.template, result.unused)),
         having=placeholders.template(result.having) if result.having else None,
         order=tuple([(placeholders.template(by), direction) for by, direction in result.order]),
+        can_fail=result.can_fail,
         offset=offset,
         limit=limit,
         size=4 * len(parsed.text) + 512 * len(result.items),
