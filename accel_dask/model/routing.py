@@ -508,11 +508,13 @@ class Router:
                 newest = _newest((*holders, *lost[key]), self._unreachable)
                 missing = why_missing(view, epoch, _attached(newest))
         view.read((_DISABLED, *epoch.dataset_id))
+        # Each statement compares its compiled columns with these. Identical objects compare faster.
+        before = self._table.datasets.get(epoch.dataset_id)
         return DatasetRoute(
             dataset_id=epoch.dataset_id,
             epoch=epoch.number,
             snapshot_id=epoch.snapshot_id,
-            columns=epoch.columns,
+            columns=before.columns if before and before.columns == epoch.columns else epoch.columns,
             shards=epoch.shards,
             distribution=epoch.distribution,
             periods=epoch.periods,

@@ -218,13 +218,8 @@ class CompiledQuery:
         if routing.alike or not all(found):
             resolve(parsed, context.tenant, routing)  # It raises the error, if there is one.
         routes: tuple[DatasetRoute, ...] = found  # type: ignore[assignment]
-        columns = [*map(_COLUMNS, routes)]
         has_new_times = self.stored_times is not None and stored_times(routes) - self.stored_times
-        if columns != self._columns or has_new_times:
-            return None
-        # A new epoch has new objects for equal columns, and identical objects compare faster.
-        self._columns = columns
-        return routes
+        return None if [*map(_COLUMNS, routes)] != self._columns or has_new_times else routes
 
     def has_columns_of(self, routes: Sequence[DatasetRoute]) -> bool:
         """Return whether the statement was compiled for the columns of a plan's `routes`."""
