@@ -30,7 +30,6 @@ from accel_dask.system.reloading import reload_on_sighup
 from accel_dask.system.speedups import Speedup, is_on
 from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.pipeline.requests.interpreter import FullCollections
-from flightsql_gateway.protocols.flight_sql import thread_state
 
 log = logging.getLogger("flightsql_gateway")
 
@@ -128,8 +127,6 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     store = open_store(settings.store, renew_in_subprocess=True)
     if is_on(Speedup.CALLING_THREADS):
         _use_calling_threads()
-    if is_on(Speedup.THREAD_STATES):
-        thread_state.allow_pinning()
     app = GatewayApp(
         replace(settings.gateway, **overrides),
         store,
@@ -157,8 +154,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     if not is_drained:
         log.warning("Aborting the queries that are still running.")
     logging.shutdown()
-    # Flight's threads cannot be stopped in any other way. A normal exit would also deadlock: Arrow
-    # holds the GIL while it joins threads that need the GIL to exit (see `thread_state`).
+    # Flight's threads cannot be stopped in any other way.
     os._exit(0)
 
 

@@ -17,8 +17,6 @@ OFF_VARIABLE: Final = "ACCEL_SPEEDUPS_OFF"
 class Speedup(StrEnum):
     """An optimization. Each member's docstring describes the behavior when it is disabled."""
 
-    THREAD_STATES = "thread-states"
-    """If disabled, a new thread state is created each time a Flight thread calls into Python."""
     CALLING_THREADS = "calling-threads"
     """If disabled, gRPC reads and writes sockets on its own thread pool."""
     SHORT_SWITCHES = "short-switches"

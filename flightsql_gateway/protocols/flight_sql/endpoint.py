@@ -41,7 +41,7 @@ class FlightEndpoint:
             host=parts.settings.host, port=parts.settings.port, is_shared=parts.siblings.share_ports
         )
         self._servers: list[FlightSqlServer] = []
-        """All servers, oldest first. Servers are never freed; `thread_state` explains why."""
+        """All servers, oldest first."""
         self._stopping: list[threading.Thread] = []
         """The threads that are shutting down old servers. Each server has its own thread."""
         self.url: Final = self._start(self._address, parts.certificate.for_flight).url

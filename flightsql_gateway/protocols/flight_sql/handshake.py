@@ -15,7 +15,6 @@ from flightsql_gateway.authentication.credentials import AuthorizationHeader, Lo
 from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.pipeline.requests.options import AS_USER, TIME_ZONE
 from flightsql_gateway.protocols.flight_sql.refusals import without_repetition
-from flightsql_gateway.protocols.flight_sql.thread_state import pin_thread_state
 from flightsql_gateway.protocols.flight_sql.token_zone import ZoneSetting, cookie_zone, split_zone
 from flightsql_gateway.protocols.sessions.commands import checked_zone
 
@@ -126,7 +125,6 @@ class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[
 
     def start_call(self, info: flight.CallInfo, headers: dict[str, list[str]]) -> SessionMiddleware:
         """Authenticate a call. The names in `headers` are lowercase, as in HTTP/2."""
-        pin_thread_state()
         header = AuthorizationHeader(_authorization(headers)[0])
         try:
             if info.method == flight.FlightMethod.HANDSHAKE:
