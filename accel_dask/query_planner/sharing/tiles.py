@@ -206,6 +206,11 @@ class Candidate(Struct, frozen=True):
     """The values and filters of `run`."""
     template: Callable[[LockProvider], TileTemplate | None]
     """Returns the compiled tile, or None if there is none. It compiles inside the given lock."""
+    needs_own_rows: bool
+    """Whether a condition could be the row policy of a joined table that a rollup replaces.
+
+    Other tiles can read that rollup without the policy, so only equal conditions may share a scan.
+    """
 
     @property
     def dataset(self) -> DatasetId:
@@ -215,6 +220,10 @@ class Candidate(Struct, frozen=True):
     def tile(self, template: TileTemplate) -> Tile:
         """Return the tile of this run."""
         return template.fill(self.run, filled(template.conjuncts, self.arguments, self.run.values))
+
+    def source_key(self, tile: Tile) -> Hashable:
+        """Return a value that is equal for the tiles that one scan may compute."""
+        return tile.template.source_key(self.run), self.needs_own_rows and tile.conditions
 
 
 @lru_cache(maxsize=1024)
@@ -260,6 +269,7 @@ class TileCompiler:
             run=run,
             arguments=own,
             template=partial(self._templates.compute, printer, function=compile_tile),
+            needs_own_rows=context.has_definitions and len(run.scans) < len(scans),
         )
 
 

@@ -6,8 +6,8 @@ is combined with the statements that wait for a slot, and with the tiles that ac
 earlier page. Those tiles then find their result when they arrive.
 
 A tile can have *own conditions*, such as `status = 'paid'`, which the rest of its page lacks. It
-first forms a separate page. If that page has only a few more conditions than one that was open at
-the same time, and mostly other tiles, those conditions no longer separate pages.
+first forms a separate page. If that page has more conditions than one that was open at the same
+time, and mostly other tiles, those conditions no longer separate pages.
 
 A wrong prediction only wastes work. A statement reads a shared scan only if that scan has the
 statement's source, conditions and expressions.
@@ -216,7 +216,7 @@ class Pages:
                 if template is not None and not one.is_analyzed:
                     one.identity = hash((one.rights, one.own, template.identity(run)))
                     tile = one.tile = one.candidate.tile(template)
-                    key = template.source_key(run)
+                    key = one.candidate.source_key(tile)
                     one.source = page.sources.setdefault(key, _Source(tile.conditions))
                     self._remember(one, one.source, tile)
                 one.is_analyzed = True
@@ -319,9 +319,9 @@ class Pages:
 
     def suspend(self, member: Member, failed: ScanRun) -> None:
         """Do not repeat a scan that has failed for `SUSPENDED_SECONDS`."""
-        if len({conditions for _, conditions in failed.scan.sets}) == 1:
-            self._suspend(failed.tiles)
-        else:  # An expression can fail for the rows that its tile's own conditions exclude.
+        self._suspend(failed.tiles)
+        # An expression can fail for the rows that its tile's own conditions exclude.
+        if len({conditions for _, conditions in failed.scan.sets}) > 1:
             until = self._clock() + SUSPENDED_SECONDS
             self._own.put(member.rights, _OwnConditions(suspended_until=until))
 
