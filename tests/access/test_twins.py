@@ -24,6 +24,7 @@ import pyarrow as pa
 import pytest
 from access_site import FAILURES, AccessSite, schema_text, token_of
 from batches import sample_size
+from executor_builders import TENANT
 from http_world import client_of
 from twin_requests import PROTOCOLS, Request, request_of
 from twin_sites import Twins, twin_sites
@@ -39,6 +40,7 @@ from flightsql_gateway.pipeline import record
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.sharing import pages
 
 pytestmark = pytest.mark.property
 
@@ -296,6 +298,38 @@ def test_twins_agree_on_rows_that_are_grouped_before_a_left_join(twins: Twins) -
     assert "rollup/eager" in {name.partition(":")[0] for name, _ in findings.rewrites}
 
 
+def test_twins_agree_on_tiles_that_share_a_scan(
+    twins: Twins, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cast and the square fail for hidden rows, which would end the sharing of scans."""
+    rows = "FROM visits t WHERE id > {}"
+    tiles = (
+        f"SELECT count(*) AS n {rows}",
+        f"SELECT max(t.code::INTEGER) AS m {rows}",
+        f"SELECT max(fee * fee) AS m {rows} AND ward = 1",
+        f"SELECT email, sum(count(*)) OVER () AS n {rows} GROUP BY 1",
+        f"SELECT g.m FROM (SELECT email, max(fee) AS m {rows} GROUP BY 1) g WHERE m > 3",
+        f"SELECT diagnosis FROM (SELECT email, max(fee) AS m {rows} GROUP BY 1) g",
+    )
+    results, end, now = [], pages.Pages.end, [0.0]
+
+    def ended(own: pages.Pages, member: pages.Member, run: pages.ScanRun, *more: Any) -> None:
+        end(own, member, run, *more)
+        results.append(run.rows and run.scan.tiles)
+
+    monkeypatch.setattr(pages.Pages, "end", ended)
+    for site in twins.sites:
+        pages.Pages.__init__(site.app.pipeline.sharing.pages[TENANT], clock=lambda: now[0])
+    for number in range(3):
+        now[0] += 2 * pages.GAP_SECONDS
+        findings = compare(twins, requests_for(tile.format(number) for tile in tiles))
+        assert not findings.differences, "\n".join(findings.differences)
+    for site in twins.sites:
+        pages.Pages.__init__(site.app.pipeline.sharing.pages[TENANT])
+    assert all(results)
+    assert max(results) == 4
+
+
 def test_twins_agree_if_a_semi_join_would_hide_the_table(twins: Twins) -> None:
     """The policy's reference `t.clinic` would then mean the field of the struct."""
     sql = "SELECT count(*) AS n FROM visits {0} {1}, (SELECT {{'clinic': 1}} AS {0}) e"
@@ -426,6 +460,8 @@ def test_every_module_that_edits_sql_is_listed() -> None:
         "frontends/duckdb/source",
         "printers/duckdb",
         "rewrites/bound_values",  # It reads nothing but the request, before authorization.
+        "sharing/aliases",  # No plan shows a shared scan, so these two have a test of their own.
+        "sharing/results",
     }
 
 
