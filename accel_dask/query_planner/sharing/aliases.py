@@ -20,7 +20,7 @@ from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit
 
 
-def alias_edits(scope: SelectScope, text: SplicedText) -> Iterator[Edit]:
+def positional_edits(scope: SelectScope, text: SplicedText) -> Iterator[Edit]:
     """Yield the edits that rename the tables of a SELECT, or none if it has no `sources_of`.
 
     Raises:

@@ -15,7 +15,7 @@ from sqlglot import exp
 from accel_dask.query_planner.distribute.clauses import span_of
 from accel_dask.query_planner.filters import Arguments
 from accel_dask.query_planner.rollup.periods import Period, column_grains
-from accel_dask.query_planner.sharing.aliases import alias_edits
+from accel_dask.query_planner.sharing.aliases import positional_edits
 from accel_dask.query_planner.time_limits import Limit, limits_of
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names, SelectScope
@@ -75,7 +75,7 @@ class WhereClause:
     def __init__(self, select: exp.Select, names: Names) -> None:
         """Divide the WHERE clause of `select`, or raise NotMergeable."""
         self._names, self._text = names, SplicedText(names.parsed, ())
-        text = SplicedText(names.parsed, alias_edits(SelectScope(select, names), self._text))
+        text = SplicedText(names.parsed, positional_edits(SelectScope(select, names), self._text))
         self._times, self._others = list[exp.Expr](), list[exp.Expr]()
         for node in conjunct_nodes(select, text):
             is_time = any(names.type_of(one).is_time for one in node.find_all(exp.Column))

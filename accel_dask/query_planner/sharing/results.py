@@ -64,7 +64,7 @@ class Result(NamedTuple):
     """Whether an expression might fail for other groups, for example by dividing by zero."""
 
 
-def aggregating_select(names: Names) -> exp.Select | None:
+def grouping_select(names: Names) -> exp.Select | None:
     """Return the SELECT that groups the rows of a tile, or None if the statement is no tile."""
     select = outer = names.parsed.tree
     if not isinstance(outer, exp.Select) or not names.scans:
@@ -85,7 +85,7 @@ def _aggregates(select: exp.Select) -> bool:
 
 
 def column_names(select: exp.Select, names: Names, text: SplicedText) -> tuple[str, ...]:
-    """Return the names of the result columns of a tile whose `aggregating_select` is `select`."""
+    """Return the names of the result columns of a tile whose `grouping_select` is `select`."""
     outer = names.parsed.tree
     assert isinstance(outer, exp.Select)
     if outer is select or not _is_star(outer):
@@ -123,7 +123,7 @@ def result_of(select: exp.Select, names: Names, text: SplicedText, edits: list[E
     scope, where = SelectScope(outer, names), outer.args.get("where")
     has_windows = [any(part.find(exp.Window) for part in value_parts(x)) for x in (select, outer)]
     is_plain = scope.is_plain and scope.is_known and not opaque_part(outer)
-    if not is_plain or clauses_of(select, "with_", "limit", "offset"):
+    if not is_plain or clauses_of(select, "limit", "offset"):
         raise NotMergeable("the outer query does not simply read all groups of its subquery")
     if where and (calls_in(where) or where.find(exp.Window)):
         raise NotMergeable("DuckDB rejects an aggregate or a window function in WHERE")

@@ -39,7 +39,7 @@ from accel_dask.query_planner.plan import Assignment, PlanContext
 from accel_dask.query_planner.prune.bounds import unix_ticks
 from accel_dask.query_planner.rollup.grains import BucketProof
 from accel_dask.query_planner.rollup.periods import column_grains, typical_era
-from accel_dask.query_planner.sharing.aliases import alias_edits
+from accel_dask.query_planner.sharing.aliases import positional_edits
 from accel_dask.query_planner.sharing.conditions import (
     Conjunct,
     WhereClause,
@@ -48,8 +48,8 @@ from accel_dask.query_planner.sharing.conditions import (
     filled,
 )
 from accel_dask.query_planner.sharing.results import (
-    aggregating_select,
     column_names,
+    grouping_select,
     limit_and_offset,
     result_of,
 )
@@ -285,7 +285,7 @@ def _template(printer: Printer, run: Run, context: PlanContext) -> TileTemplate 
 
 def _where_and_shape(names: Names) -> tuple[WhereClause, int] | None:
     """Return the WHERE clause and `Candidate.shape`, unless the statement is no tile."""
-    if (select := aggregating_select(names)) is None:
+    if (select := grouping_select(names)) is None:
         return None
     text, where = SplicedText(names.parsed, ()), select.args.get("where")
     try:
@@ -298,7 +298,7 @@ def _where_and_shape(names: Names) -> tuple[WhereClause, int] | None:
 
 def _scope_and_text(names: Names, tenant: TenantId) -> tuple[SelectScope, SplicedText]:
     parsed = names.parsed
-    if (select := aggregating_select(names)) is None:
+    if (select := grouping_select(names)) is None:
         raise NotMergeable("the query does not aggregate")
     text = SplicedText(parsed, [*parsed.edits, *numbered_marks(parsed)])
     prefixes = [*names.own_prefixes(text, tenant)]
@@ -314,7 +314,7 @@ def _compile(names: Names, run: Run, context: PlanContext) -> TileTemplate:
     """
     scope, text = _scope_and_text(names, context.tenant)
     result_names = column_names(scope.select, names, text)
-    if edits := [*alias_edits(scope, text)]:
+    if edits := [*positional_edits(scope, text)]:
         edits += name_preserving_edits(names.parsed, edits)
         names = with_edits_applied(names, edits, [scan.route for scan in run.scans], context)
         scope, text = _scope_and_text(names, context.tenant)
