@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.query_planner.distribute.clauses import span_of
+from accel_dask.query_planner.distribute.clauses import from_span, span_of
 from accel_dask.query_planner.filters import Arguments
 from accel_dask.query_planner.rollup.periods import Period, column_grains
 from accel_dask.query_planner.sharing.aliases import positional_edits
@@ -83,6 +83,9 @@ class WhereClause:
         self.period: Final = [conjunct(node, text).sql for node in self._times]
         """The conjuncts that read a time column."""
         self.others: Final = [conjunct(node, text) for node in self._others]
+        tables = SqlTemplate.parse(text.cut(*from_span(select, text)))
+        self.from_clause: Final = hash(tables.pieces[::2])
+        """A hash of the FROM clause that the conjuncts read, without its values."""
 
     @cached_property
     def _limits(self) -> dict[tuple[int, int], list[Limit]]:

@@ -206,10 +206,11 @@ class Candidate(Struct, frozen=True):
     """The values and filters of `run`."""
     template: Callable[[LockProvider], TileTemplate | None]
     """Returns the compiled tile, or None if there is none. It compiles inside the given lock."""
-    needs_own_rows: bool
-    """Whether a condition could be the row policy of a joined table that a rollup replaces.
+    joins: int
+    """The `WhereClause.from_clause` if a rollup replaces a join that can have a row policy, or 0.
 
-    Other tiles can read that rollup without the policy, so only equal conditions may share a scan.
+    Tiles with other joins read that rollup without the policy. They must neither share a scan with
+    this tile nor predict it.
     """
 
     @property
@@ -220,10 +221,6 @@ class Candidate(Struct, frozen=True):
     def tile(self, template: TileTemplate) -> Tile:
         """Return the tile of this run."""
         return template.fill(self.run, filled(template.conjuncts, self.arguments, self.run.values))
-
-    def source_key(self, tile: Tile) -> Hashable:
-        """Return a value that is equal for the tiles that one scan may compute."""
-        return tile.template.source_key(self.run), self.needs_own_rows and tile.conditions
 
 
 @lru_cache(maxsize=1024)
@@ -261,6 +258,7 @@ class TileCompiler:
         scans, arguments = statement
         printed = run.values if own is arguments else arguments.printed()
         compile_tile = partial(_template, printer, run, context)
+        may_have_policy = context.has_definitions and len(run.scans) < len(scans)
         return Candidate(
             period=tuple([one.fill(printed) for one in where.period]),
             conditions=filled(where.others, arguments, printed),
@@ -269,7 +267,7 @@ class TileCompiler:
             run=run,
             arguments=own,
             template=partial(self._templates.compute, printer, function=compile_tile),
-            needs_own_rows=context.has_definitions and len(run.scans) < len(scans),
+            joins=where.from_clause if may_have_policy else 0,
         )
 
 

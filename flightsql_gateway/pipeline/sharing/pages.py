@@ -211,12 +211,13 @@ class Pages:
         for one in page.members.copy():
             if one.is_analyzed:
                 continue
-            run, template = one.candidate.run, one.candidate.template(compile_lock)
+            run, joins = one.candidate.run, one.candidate.joins
+            template = one.candidate.template(compile_lock)
             with self._lock:
                 if template is not None and not one.is_analyzed:
-                    one.identity = hash((one.rights, one.own, template.identity(run)))
+                    one.identity = hash((one.rights, one.own, joins, template.identity(run)))
                     tile = one.tile = one.candidate.tile(template)
-                    key = one.candidate.source_key(tile)
+                    key = joins, template.source_key(run)
                     one.source = page.sources.setdefault(key, _Source(tile.conditions))
                     self._remember(one, one.source, tile)
                 one.is_analyzed = True

@@ -56,16 +56,8 @@ def test_failed_scan_of_tiles_with_and_without_a_join_is_not_repeated() -> None:
 def test_tile_is_not_computed_for_the_hidden_rows_of_a_replaced_join() -> None:
     grants = Grant(table="sales"), Grant(table="products", where="category = 'toys'")
     access = TenantAccess(roles={"clerk": Role(tenant=ACME, name="clerk", grants=grants)})
-    keys = {}
     with planning_gateway(1, ROLLUPS, access) as gateway:
         for user in (ADMIN, Principal(user="meg", tenant=ACME, roles=("clerk",))):
-            for sql in (BY_DAY, BY_CATEGORY):
-                plan = gateway.plan(sql, user=user)
-                assert plan.datasets[-1].rollup
-                candidate = plan.candidate
-                assert isinstance(candidate, Candidate)
-                template = candidate.template(nullcontext)
-                assert template is not None
-                keys[user.user, sql] = candidate.source_key(candidate.tile(template))
-    assert keys["root", BY_DAY] == keys["root", BY_CATEGORY]
-    assert keys["meg", BY_DAY] != keys["meg", BY_CATEGORY]
+            plans = [gateway.plan(sql, user=user) for sql in (BY_DAY, BY_CATEGORY)]
+            assert all(plan.datasets[-1].rollup for plan in plans)
+            assert (start(Pages(), 1, plans)[1] is None) == user.is_restricted

@@ -1,0 +1,81 @@
+"""A shared scan never evaluates a restricted user's expression on data that the user cannot see.
+
+Each cast in this file fails for hidden data only. The user could observe such a failed scan.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import pyarrow as pa
+import pytest
+from access_site import AccessSite, access_site
+from executor_builders import TENANT
+
+from accel_dask.model.access.roles import Grant
+from accel_dask.model.datasets.dataset import Spread
+from accel_dask.model.datasets.rollup import parse_rollup
+from flightsql_gateway.pipeline.sharing.pages import GAP_SECONDS, Member, Pages, ScanRun
+
+Show = Callable[[str, str, Sequence[str]], list[bool]]
+ITEMS = ("count(*)", "sum(fare)", "max(fare)")
+CAST = "max(code::INTEGER)"
+_numbers = itertools.count(1)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AccessSite]:
+    rows = range(24_000)
+    trips = {
+        "day": [n % 10 for n in rows],
+        "origin": [n % 2 for n in rows],
+        "target": [n // 2 % 2 for n in rows],
+        "fare": [n % 7 for n in rows],
+    }
+    star = parse_rollup(
+        "star: day, ports[port = origin].code, ports[port = target].code; sum(fare), max(fare)"
+    )
+    with access_site(tmp_path_factory.mktemp("shared_access")) as made:
+        made.serve(
+            "ports", [pa.table({"port": [0, 1], "code": ["1", "secret"]})], spread=Spread.EVERYWHERE
+        )
+        made.serve("trips", [pa.table(trips)], spread=Spread.EVERYWHERE, rollups=(star,))
+        made.switch()
+        yield made
+
+
+@pytest.fixture
+def show(site: AccessSite, monkeypatch: pytest.MonkeyPatch) -> Show:
+    """Return a function that shows a new page, and returns whether each shared scan succeeded."""
+    now, scans, end = [0.0], list[bool](), Pages.end
+
+    def ended(pages: Pages, member: Member, run: ScanRun, *more: Any) -> None:
+        end(pages, member, run, *more)
+        scans.append(run.rows is not None)
+
+    def page(user: str, source: str, items: Sequence[str]) -> list[bool]:
+        now[0] += 2 * GAP_SECONDS
+        scans.clear()
+        where = f"{'AND' if 'WHERE' in source else 'WHERE'} day > -{next(_numbers)}"
+        for item in items:
+            site.rows(user, f"SELECT {item} FROM {source} {where}")
+        return scans.copy()
+
+    monkeypatch.setattr(Pages, "end", ended)
+    Pages.__init__(site.app.pipeline.sharing.pages[TENANT], clock=lambda: now[0])
+    return page
+
+
+@pytest.mark.parametrize("other", ["trips", "trips JOIN ports ON target = port"])
+def test_tile_of_a_replaced_join_is_not_predicted_without_that_join(
+    site: AccessSite, show: Show, other: str
+) -> None:
+    ports = Grant(table="ports", where="code = '1'")
+    user = site.grantee(Grant(table="trips", where="day < 100"), ports)
+    for _ in range(2):
+        scans = show(user, "trips JOIN ports ON origin = port", [*ITEMS, CAST])
+    assert scans == [True]
+    assert site.receipt()["reuse"] == "rollup"
+    assert all(show(user, other, ITEMS))
