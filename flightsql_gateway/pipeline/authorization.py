@@ -160,7 +160,9 @@ class AuthorizationStage:
             limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
             options = replace(options, limits=tuple(limits))
         if known.is_plain:
-            authorization = Authorization(statement=query.sql, tables=known.names)
+            authorization = Authorization(
+                statement=query.sql, tables=known.names, schema=full.serial_number
+            )
             return query.with_statement(
                 source, source, options=options, authorization=authorization
             )
@@ -186,6 +188,7 @@ class AuthorizationStage:
             authorization=Authorization(
                 statement=query.sql,
                 tables=known.names,
+                schema=full.serial_number,
                 is_rewritten=True,
                 source=source,
                 relations=known.relations,

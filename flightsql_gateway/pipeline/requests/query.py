@@ -46,6 +46,8 @@ class Authorization:
     """The statement in DuckDB's SQL before views and grants were applied."""
     tables: tuple[str, ...]
     """The datasets and views that the statement names."""
+    schema: int | None = None
+    """The `Schema.serial_number` of the views and roles that were applied."""
     is_rewritten: bool = False
     source: Statement | None = None
     """If the statement was rewritten, the original without any EXPLAIN."""

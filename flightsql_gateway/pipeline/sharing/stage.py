@@ -97,16 +97,17 @@ class SharedScans:
         """Return a value that is equal for statements that can predict each other.
 
         A predicted tile runs on the rows of another statement. Its author could observe whether it
-        fails there, so the two users must be allowed to see the same rows. The limits must be equal
-        too, or a client with low limits would suspend the shared scans of the others.
+        fails there, so the two users must be allowed to see the same rows and columns, under the
+        same definitions of their roles and views. The limits must be equal too, or a client with
+        low limits would suspend the shared scans of the others.
         """
-        query, principal, claims, views = running.query, running.query.principal, None, None
+        query, principal, claims, definitions = running.query, running.query.principal, None, None
         if principal.is_restricted:
             claims = only_claims(principal, self._access.claims_used(principal, running.table))
-            views = query.authorization and _views(query.authorization)
+            definitions = (applied := query.authorization) and (applied.schema, _views(applied))
         access = running.table.access_of(principal.tenant)
         roles = access.in_effect(principal.roles, principal.endpoint)
-        return roles, claims, views, query.is_rewritten, query.options.limits
+        return roles, claims, definitions, query.is_rewritten, query.options.limits
 
     def _shared(
         self,

@@ -14,7 +14,7 @@ import pytest
 from access_site import AccessSite, access_site
 from executor_builders import TENANT
 
-from accel_dask.model.access.roles import Grant
+from accel_dask.model.access.roles import Grant, Mask
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from flightsql_gateway.pipeline.sharing.pages import GAP_SECONDS, Member, Pages, ScanRun
@@ -42,6 +42,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AccessSite]:
             "ports", [pa.table({"port": [0, 1], "code": ["1", "secret"]})], spread=Spread.EVERYWHERE
         )
         made.serve("trips", [pa.table(trips)], spread=Spread.EVERYWHERE, rollups=(star,))
+        made.serve("cards", [pa.table({"day": [0, 1], "fare": [1, 2], "code": ["1", "secret"]})])
         made.switch()
         yield made
 
@@ -79,3 +80,31 @@ def test_tile_of_a_replaced_join_is_not_predicted_without_that_join(
     assert scans == [True]
     assert site.receipt()["reuse"] == "rollup"
     assert all(show(user, other, ITEMS))
+
+
+@pytest.mark.parametrize(
+    "grant",
+    [
+        Grant(table="cards", where="fare > 0", columns=("day", "fare")),
+        Grant(table="cards", where="fare > 0", masks=(Mask(column="code", expression="'0'"),)),
+    ],
+)
+def test_tile_is_not_predicted_after_its_column_was_hidden(
+    site: AccessSite, show: Show, grant: Grant
+) -> None:
+    user = site.grantee(Grant(table="cards", where="fare = 1"))
+    for _ in range(2):
+        scans = show(user, "cards", [*ITEMS, CAST])
+    assert scans == [True]
+    site.role(f"{user}_0", grant)
+    assert all(show(user, "cards", ITEMS))
+
+
+def test_tile_is_not_predicted_after_its_view_has_changed(site: AccessSite, show: Show) -> None:
+    site.define_view("shown", "SELECT day, fare, code FROM cards WHERE fare = 1")
+    user = site.grantee(Grant(table="shown"))
+    for _ in range(2):
+        scans = show(user, "shown", [*ITEMS, CAST])
+    assert scans == [True]
+    site.define_view("shown", "SELECT day, fare FROM cards")
+    assert all(show(user, "shown", ITEMS))
