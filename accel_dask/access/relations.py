@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -19,7 +20,7 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql, concatenated, identifier
 from accel_dask.sql.frontends.duckdb.parse import parse
-from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
+from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.lexer.keywords import KEYWORDS
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
@@ -38,6 +39,8 @@ The tenant's real limits are checked later, after the views and policies have be
 user's statement.
 """
 _VALUE_KEYWORDS: Final = (CLOCK_WORDS | SESSION_WORDS) - {"user"}
+_CLOCK: Final = re.compile(rf'(?i)\b({"|".join(CLOCK_FUNCTIONS | CLOCK_WORDS)})\b(?!"(?!\s*\())')
+"""Matches the name of a function that reads the clock, unless it is the quoted name of a column."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,6 +166,11 @@ class Relation:
     @cached_property
     def mappings(self) -> frozenset[str]:
         return frozenset[str]().union(*(grant.mappings for grant in self.grants))
+
+    @cached_property
+    def has_timed_values(self) -> bool:
+        """Whether a column might depend on the current time, as with a mask that expires."""
+        return any(map(_CLOCK.search, self._with_all_claims.values.values()))
 
     def emptied(self) -> Relation:
         """Return a relation that has the same visible columns and no rows, and reads no dataset."""

@@ -20,7 +20,7 @@ from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
-from flightsql_gateway.pipeline.requests.query import Authorization
+from flightsql_gateway.pipeline.requests.query import Authorization, Query
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.sharing.pages import Member, Pages, ScanRun
 from flightsql_gateway.pipeline.sharing.rows import SharedRows
@@ -71,7 +71,7 @@ class SharedScans:
             AccelError: The errors of `admit` and `run_alone`, or a timeout or cancellation.
         """
         query, principal, candidate = running.query, running.query.principal, plan.candidate
-        if not isinstance(candidate, Candidate) or len(query.sql) > _MAX_SQL_LENGTH:
+        if not isinstance(candidate, Candidate) or _must_run_alone(query):
             admit()
             return run_alone()
         pages = self.pages[plan.tenant]
@@ -184,6 +184,12 @@ class SharedScans:
                 pages.suspend(member, run)
         finally:
             pages.end(member, run, rows, memory)
+
+
+def _must_run_alone(query: Query) -> bool:
+    # A predicted tile keeps its earlier time, for which a mask can show values that it now hides.
+    relations = query.authorization.relations if query.authorization and query.is_protected else ()
+    return len(query.sql) > _MAX_SQL_LENGTH or any(one.has_timed_values for one in relations)
 
 
 def _views(authorization: Authorization) -> Hashable:

@@ -5,6 +5,7 @@ Each cast in this file fails for hidden data only. The user could observe such a
 
 from __future__ import annotations
 
+import datetime as dt
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
@@ -108,3 +109,15 @@ def test_tile_is_not_predicted_after_its_view_has_changed(site: AccessSite, show
     assert scans == [True]
     site.define_view("shown", "SELECT day, fare FROM cards")
     assert all(show(user, "shown", ITEMS))
+
+
+def test_tile_is_not_predicted_with_the_earlier_time_of_a_mask(
+    site: AccessSite, show: Show, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mask = Mask(column="code", expression="CASE WHEN current_date < '2999-01-01' THEN code END")
+    user = site.grantee(Grant(table="cards", masks=(mask,)))
+    show(user, "cards WHERE fare = 1", [*ITEMS, CAST])
+    later = dt.datetime(3000, 1, 1)  # noqa: DTZ001
+    monkeypatch.setattr(site.app.pipeline.translation, "now", lambda: later)
+    assert all(show(user, "cards WHERE fare = 2", ITEMS))
+    assert site.rows(user, f"SELECT {CAST} FROM cards") == [(None,)]
