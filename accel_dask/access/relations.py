@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import pairwise
 from typing import Final
 
 from sqlglot import exp
@@ -22,6 +22,7 @@ from accel_dask.sql.compose import Sql, concatenated, identifier
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.lexer.keywords import KEYWORDS
+from accel_dask.sql.lexer.tokens import code_tokens
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 
@@ -39,8 +40,6 @@ The tenant's real limits are checked later, after the views and policies have be
 user's statement.
 """
 _VALUE_KEYWORDS: Final = (CLOCK_WORDS | SESSION_WORDS) - {"user"}
-_CLOCK: Final = re.compile(rf'(?i)\b({"|".join(CLOCK_FUNCTIONS | CLOCK_WORDS)})\b(?!"(?!\s*\())')
-"""Matches the name of a function that reads the clock, unless it is the quoted name of a column."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,7 +169,7 @@ class Relation:
     @cached_property
     def has_timed_values(self) -> bool:
         """Whether a column might depend on the current time, as with a mask that expires."""
-        return any(map(_CLOCK.search, self._with_all_claims.values.values()))
+        return any(map(_may_read_clock, self._with_all_claims.values.values()))
 
     def emptied(self) -> Relation:
         """Return a relation that has the same visible columns and no rows, and reads no dataset."""
@@ -281,6 +280,15 @@ class Relation:
 
     def _on_source(self, sql: str) -> str:
         return holes.filled(sql, holes.COLUMN, self.base.values.__getitem__)
+
+
+def _may_read_clock(sql: str) -> bool:
+    """Return whether `sql` names a function that reads the clock, other than as a quoted column."""
+    return any(
+        folded(token.name) in CLOCK_FUNCTIONS | CLOCK_WORDS
+        and (token.kind == "word" or following.text == "(")
+        for token, following in pairwise(code_tokens(f"{sql};"))
+    )
 
 
 def _policy(grant: CompiledGrant) -> str:
