@@ -7,7 +7,8 @@ counts. It then interpolates as DuckDB does, so that the results agree to the la
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from decimal import Decimal
 from typing import Final, NamedTuple
 
@@ -17,6 +18,7 @@ from accel_dask.sql import compose
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.calls import (
     calls_and_columns,
+    calls_in,
     function_of,
     returns_rows,
     runs_subquery,
@@ -25,8 +27,9 @@ from accel_dask.sql.calls import (
 from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS, names_of
-from accel_dask.sql.nodes import clauses_of, has_only, unparenthesized
-from accel_dask.sql.tree import called, is_fixed_number, span_of
+from accel_dask.sql.nodes import bare, clauses_of, has_only, unparenthesized
+from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.tree import Edit, called, is_fixed_number, span_of
 from accel_dask.sql.types import (
     BIGINT,
     DATE,
@@ -50,8 +53,6 @@ _MAX_DIGITS: Final = 18
 """DuckDB interpolates wider decimals by another formula."""
 _SUBSCRIPTS: Final = names_of("array_extract", "list_extract")
 _MAX_FRACTIONS: Final = 20
-_MAX_POSITION_DIGITS: Final = 19
-"""A longer decimal could overflow when it is multiplied by a count."""
 _ARITHMETIC: Final = (exp.Add, exp.Sub, exp.Mul, exp.Floor, exp.Ceil, exp.Paren)
 _NOT_IN_LAMBDA: Final = (exp.Window, exp.Lambda, exp.Placeholder, exp.Dot, exp.Columns, exp.Try)
 _SEARCH: Final = (
@@ -206,7 +207,30 @@ def row_cost(calls: Iterable[exp.Expr], type_of: Callable[[exp.Expr], Type]) -> 
     return _SORT_COST + _SEARCH_COST * searches if searches else 1
 
 
-def can_be_lambda(part: exp.Expr) -> bool:
+def without_repetitions(
+    select: exp.Expr, edits: Sequence[Edit], text: SplicedText, type_of: Callable[[exp.Expr], Type]
+) -> Iterator[Edit]:
+    """Yield an edit for each result column in which `edits` repeat the SQL of a percentile.
+
+    The column becomes a lambda of its percentiles, because DuckDB needs about two milliseconds to
+    plan each copy of their SQL.
+    """
+    for part in map(bare, select.expressions):
+        found = [*filter(None, (percentile_of(call, type_of) for call in calls_in(part)))]
+        spans = {text.span(one.whole) for one in found}
+        own = [edit for edit in edits if (edit.start, edit.end) in spans]
+        names = {edit.replacement: identifier(f"accel:{n}") for n, edit in enumerate(own)}
+        can_fail = any(one.row and not _is_infallible(one.row) for one in found)
+        span = text.span(part)
+        if len(names) == len(own) or can_fail or span is None or not _can_be_lambda(part):
+            continue
+        named = [replace(x, replacement=names.get(x.replacement, x.replacement)) for x in edits]
+        body = text.cut(*span, named)
+        sql = Sql("invoke(lambda {}: ({}), {})", listed(names.values()), body, listed(names))
+        yield Edit(start=span[0], end=span[1], replacement=sql)
+
+
+def _can_be_lambda(part: exp.Expr) -> bool:
     """Return whether `part` is a named result column that is computed from aggregates only."""
     select = part.parent_select
     if select is None or not isinstance(part.parent, exp.Alias):
@@ -222,30 +246,55 @@ def can_be_lambda(part: exp.Expr) -> bool:
     )
 
 
-def position_fraction(position: exp.Expr) -> float | None:
-    """Estimate the fraction of a count that `position` is, or return None if it might fail.
+def _is_infallible(position: exp.Expr) -> bool:
+    """Return whether `position` only combines one count with constants from 0 to 1.
 
     An argument of a lambda is evaluated even if its branch of a CASE is not taken.
     """
-    numbers, counts, pending = [], 0, [position]
+    counts, pending = 0, [position]
     while pending:
         node = pending.pop()
-        if is_fixed_number(node) and _is_fraction(node.name):
-            numbers.append(float(node.name))
-        elif called(function_of(node)) == "count":
+        if called(function_of(node)) == "count":
             counts += 1
         elif type(node) is exp.Cast and declared_type(node.to) in {BIGINT, DOUBLE}:
             pending.append(node.this)
         elif isinstance(node, _ARITHMETIC):
             pending += node.iter_expressions()
-        else:
-            return None
-    return min(numbers, default=1) if counts == 1 else None
+        elif not _fraction(node, False):
+            return False
+    return counts == 1
 
 
-def _is_fraction(digits: str) -> bool:
-    is_number = len(digits) <= _MAX_POSITION_DIGITS and digits.replace(".", "").isdecimal()
-    return is_number and float(digits) <= 1
+class InterpolatedRow(NamedTuple):
+    """One of the two rows between which a continuous percentile interpolates."""
+
+    fraction: float
+    is_upper: bool
+    count_call: exp.Expr
+
+
+def interpolated_row(position: exp.Expr) -> InterpolatedRow | None:
+    """Match `CAST(floor(fraction * (count(x) - 1)) + 1 AS BIGINT)`, or the same with `ceil`.
+
+    These are the rows in the SQL standard's definition of `percentile_cont`.
+    """
+
+    def beside_one(node: exp.Expr, operator: type[exp.Binary]) -> exp.Expr | None:
+        node = unparenthesized(node)
+        is_match = type(node) is operator and is_fixed_number(one := node.expression)
+        return unparenthesized(node.this) if is_match and one.name == "1" else None
+
+    if type(position) is not exp.Cast or declared_type(position.to) != BIGINT:
+        return None
+    rounded = beside_one(position.this, exp.Add)
+    if not (isinstance(rounded, exp.Floor | exp.Ceil) and has_only(rounded, "this")):
+        return None
+    if not isinstance(product := unparenthesized(rounded.this), exp.Mul):
+        return None
+    fraction, count = _fraction(product.this, True), beside_one(product.expression, exp.Sub)
+    if not (fraction and count and called(function_of(count)) == "count"):
+        return None
+    return InterpolatedRow(float(fraction), isinstance(rounded, exp.Ceil), count)
 
 
 def percentile_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Percentile | None:

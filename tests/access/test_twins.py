@@ -76,7 +76,7 @@ REWRITES = {
     "distribute/period_literals: a typed limit": r"[ (]day [<>]=? CAST\('20[^']+' AS DATE\)",
     "distribute/ranges: a bitmap": r"bitstring_agg",
     "distribute/ranges: a hint for a time zone": r"' = '' THEN NULL ELSE timezone",
-    "distribute/sorts: the end of a sorted list": r"accel:suffix",
+    "distribute/quantiles: a row of a sorted list": r"TRY_CAST\(log\(",
     "distribute/sorts: a window without NULLS FIRST": r"ORDER BY id DESC\) AS newest",
     "distribute/ties: a filter for the first rows": r"ORDER BY 1 DESC LIMIT \d+\) OR",
     "distribute/latest_rows: a probe for the latest rows": r"to_microseconds\(\d+::BIGINT",

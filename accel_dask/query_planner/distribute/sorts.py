@@ -5,50 +5,31 @@ The rewrites apply to statements that a single executor runs. They do not change
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.query_planner.distribute.quantiles import quantile_edits
 from accel_dask.query_planner.distribute.ranges import editable_span
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.percentiles import (
-    can_be_lambda,
-    percentile_of,
-    position_fraction,
     subscript_of,
 )
 from accel_dask.query_planner.prune.bounds import bounds_of
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.calls import calls_in, function_of, without_filter
+from accel_dask.sql.calls import calls_in, without_filter
 from accel_dask.sql.constants import constant_of
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS, names_of
-from accel_dask.sql.nodes import bare, clauses_of, unparenthesized
+from accel_dask.sql.nodes import unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called, span_of
 from accel_dask.sql.types import BIGINT, FLOAT, INTEGER, NATIVE_TIMES, Type
 
-_STRIDE: Final = 61
-"""The distance between the sampled values. A prime rarely divides a period in the data."""
-_PIVOT: Final = (
-    "list_sort(list_slice({values}, 1, -1, {stride}), '{order}', 'NULLS LAST')"
-    "[greatest(0, CAST({first} / {stride} - 1.5 * sqrt(len({values}) / {stride}) - 1 AS BIGINT))]"
-)
-"""A sampled value at least three standard deviations before the position `first`, or NULL."""
-_SUFFIX: Final = (
-    'list_sort(invoke(lambda "accel:rest": CASE WHEN {count} - len("accel:rest") < {first} '
-    'THEN "accel:rest" ELSE {values} END, invoke(lambda "accel:pivot": list_filter({values}, '
-    'lambda "accel:value": "accel:value" {follows} "accel:pivot"), {pivot})), '
-    "'{order}', 'NULLS LAST')"
-)
-"""The sorted values from the pivot on, or the whole list if those lack the position `first`."""
-_NAME: Final = '"accel:suffix"'
-_FILTER_COST: Final = 0.2
-"""The cost of sampling and filtering a list, relative to that of sorting it."""
 _LISTS: Final = names_of("list")
 _EXTREME_KEYS: Final = (INTEGER, BIGINT, *NATIVE_TIMES)
 """The types that `arg_min_null` compares without converting them."""
@@ -62,11 +43,11 @@ def sort_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> I
     orders = (one for one in text.parsed.find_all(exp.Order) if isinstance(one.parent, _OUTER))
     if not names.bindings.is_complete or any(one.find(exp.Func) for one in orders):
         return
+    yield from quantile_edits(text, names)
     for call in calls.get("row_number", ()):
         yield from _null_order_edits(call, text, names, placeholders)
     if not _LISTS.isdisjoint(calls) and RANDOM_FUNCTIONS.isdisjoint(calls):
         for select in text.parsed.find_all(exp.Select):
-            yield from _selection_edits(select, text, names)
             if not select.args.get("distinct"):  # ORDER BY must then repeat an item exactly.
                 for call in (one for item in select.expressions for one in calls_in(item)):
                     yield from _first_element_edits(call, text, names, placeholders)
@@ -138,71 +119,3 @@ def _without_nulls(fast: str, general: str, column: Column, scan: Scan) -> str:
         if not any(nulls >> shard & 1 for shard in scan.shards):
             return fast
     return general
-
-
-class _Element(NamedTuple):
-    """An expression such as `list(x ORDER BY x)[CAST(0.95 * count(x) AS BIGINT)]`."""
-
-    span: tuple[int, int]
-    rows: str
-    """The SQL after the name of the aggregate: its argument without ORDER BY, and its FILTER."""
-    is_descending: bool
-    position: str
-    fraction: float
-    """An estimate of the share of the list that precedes the element."""
-
-
-def _selection_edits(select: exp.Select, text: SplicedText, names: Names) -> list[Edit]:
-    """Sort only the end of a list if `select` reads only elements near that end.
-
-    As in Floyd and Rivest's selection algorithm, a sample gives a pivot that almost certainly
-    precedes those elements.
-    """
-    later = clauses_of(select, "having", "qualify", "windows", "order")
-    edits, costs = [], dict[str, float]()
-    for part in (*map(bare, select.expressions), *later):
-        lists = [one for one in calls_in(part) if called(function_of(one)) in _LISTS]
-        if not lists:
-            continue
-        elements = [found for one in lists if (found := _element(one, text, names))]
-        is_one_list = len({(one.rows, one.is_descending) for one in elements}) == 1
-        span = editable_span(part, text) if can_be_lambda(part) else None
-        if span is None or len(elements) < len(lists) or not is_one_list:
-            return []  # DuckDB sorts the whole list anyway.
-        cost = _FILTER_COST + 1 - min(one.fraction for one in elements)
-        costs[elements[0].rows] = costs.get(elements[0].rows, 0) + cost
-        edits.append(Edit(start=span[0], end=span[1], replacement=_selection(span, elements, text)))
-    return edits if all(cost < 1 - _FILTER_COST for cost in costs.values()) else []
-
-
-def _element(call: exp.Expr, text: SplicedText, names: Names) -> _Element | None:
-    found = percentile_of(call, names.type_of)
-    if found is None or found.row is None or not found.accepts(names.type_of(found.value)):
-        return None
-    nodes = found.whole, found.value, found.row, without_filter(call), call
-    spans, fraction = [*filter(None, map(span_of, nodes))], position_fraction(found.row)
-    if len(spans) < len(nodes) or fraction is None:
-        return None
-    whole, value, row, function, filtered = spans
-    rows = f"({text.cut(*value)}){text.cut(function[1], filtered[1])}"
-    return _Element(whole, rows, found.is_descending, f"({text.cut(*row)})", fraction)
-
-
-def _selection(span: tuple[int, int], elements: Sequence[_Element], text: SplicedText) -> str:
-    """Return the expression in `span` with its `elements` taken from the end of their list.
-
-    The expression becomes a lambda, because DuckDB would repeat the work in each branch of a CASE.
-    """
-    _, rows, is_descending, *_ = elements[0]
-    values, count = f"list{rows}", f"count{rows}"
-    order, follows = ("DESC", "<=") if is_descending else ("ASC", ">=")
-    first = f"least({', '.join(dict.fromkeys(one.position for one in elements))})"
-    common = {"values": values, "order": order, "first": first}
-    pivot = _PIVOT.format(stride=_STRIDE, **common)
-    skipped = f"({count} - list_count({_NAME}))"
-    edits = [
-        Edit(start=one.span[0], end=one.span[1], replacement=f"{_NAME}[{one.position} - {skipped}]")
-        for one in elements
-    ]
-    suffix = _SUFFIX.format(pivot=pivot, count=count, follows=follows, **common)
-    return f"invoke(lambda {_NAME}: ({text.cut(*span, edits)}), {suffix})"

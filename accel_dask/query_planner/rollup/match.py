@@ -17,9 +17,9 @@ from __future__ import annotations
 
 import weakref
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from types import MappingProxyType
 from typing import Final
@@ -41,10 +41,9 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.query_planner.percentiles import (
     Percentile,
-    can_be_lambda,
     percentile_of,
-    position_fraction,
     row_cost,
+    without_repetitions,
 )
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, qualified
 from accel_dask.query_planner.rollup.arguments import distinct_values, measure_argument
@@ -66,7 +65,7 @@ from accel_dask.sql.calls import (
     row_of,
     without_filter,
 )
-from accel_dask.sql.compose import Sql, identifier, listed
+from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     UNNAMED_FIELD,
     is_unnamed_field,
@@ -286,8 +285,7 @@ class RollupMatch:
         edits += self._first_value_edits(fact)
         edits += self.computed.edits(outside=edits)
         if self.row_cost > 1:
-            once = [self._searching_once(item, edits) for item in self._select.expressions]
-            edits += filter(None, once)
+            edits += [*without_repetitions(self._select, edits, self._text, self._bound.type_of)]
         spans = map(self._span, self._unread_items)
         unread = (Edit(start=start, end=end, replacement="(1)") for start, end in spans)
         return [*edits, *self._names(edits), *unread]
@@ -655,25 +653,6 @@ class RollupMatch:
             value, kind, AggregateRewrite(fact.name, fact).row_count(), suffix, row
         )
         return Edit(start=start, end=end, replacement=Sql("({})", sql))
-
-    def _searching_once(self, item: exp.Expr, edits: Sequence[Edit]) -> Edit | None:
-        """Return an edit that names the percentiles of `item`, if it repeats one of them.
-
-        DuckDB needs two milliseconds to plan each copy of a search.
-        """
-        part = bare(item)
-        found = [*filter(None, (percentile_of(x, self._bound.type_of) for x in calls_in(part)))]
-        spans = {self._span(one.whole) for one in found}
-        own = [edit for edit in edits if (edit.start, edit.end) in spans]
-        names = {edit.replacement: identifier(f"accel:{n}") for n, edit in enumerate(own)}
-        can_fail = any(one.row and position_fraction(one.row) is None for one in found)
-        if len(names) == len(own) or can_fail or not can_be_lambda(part):
-            return None
-        start, end = self._span(part)
-        named = [replace(x, replacement=names.get(x.replacement, x.replacement)) for x in edits]
-        body = self._text.cut(start, end, named)
-        sql = Sql("invoke(lambda {}: ({}), {})", listed(names.values()), body, listed(names))
-        return Edit(start=start, end=end, replacement=sql)
 
     def _check_inside(self, node: exp.Expr, fact: Fact) -> None:
         for inner in own_nodes(node):

@@ -10,39 +10,18 @@ from cut_site import Site, cut_site
 from planning_gateway import planning_gateway
 
 ROWS = 24_000
-# The sample of `periodic` has only its largest values, and that of `-periodic` only its smallest.
 EVENTS = f"""
 SELECT i AS k, i % 5 AS g, nullif(i, {ROWS - 1}) AS late_null, nullif(hash(i) % 7, 0)::INT AS few,
     [hash(i) % 99_991 / 7, NULL, 'nan', 'inf', '-inf'][greatest(1, i % 200 - 194)] AS x,
     CASE WHEN i % 61 = 0 THEN i + {ROWS} ELSE i END AS periodic
 FROM range({ROWS}) r(i)
 """
-SELECTION = "accel:suffix"
 
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
     with cut_site(EVENTS, rows=ROWS) as site:
         yield site
-
-
-def element(fraction: float, value: str = "x", order: str = "", condition: str = "") -> str:
-    position = f"CAST({fraction} * count({value}){condition} AS BIGINT)"
-    return f"(list({value} ORDER BY {value} {order}){condition})[{position}]"
-
-
-@pytest.mark.parametrize("value", ["x", "few", "k", "periodic", "-periodic", "k * 0.01"])
-@pytest.mark.parametrize("order", ["ASC", "DESC"])
-def test_selection_finds_the_elements_of_the_sorted_list(
-    site: Site, value: str, order: str
-) -> None:
-    both = f"[{element(0.9, value, order)}, {element(1, value, order)}]"
-    filtered = element(0.99, value, order, " FILTER (WHERE g > 2)")
-    for rest in ("", "WHERE k < 0", "GROUP BY ROLLUP (g)", "GROUP BY floor(sqrt(k))"):
-        sql = f"SELECT {both} AS a, {filtered} AS b FROM events {rest}"
-        assert SELECTION in site.physical(sql)
-        assert not site.differs(sql)
-        assert site.engine.sql(site.physical(sql)).types == site.oracle.sql(sql).types
 
 
 @pytest.mark.parametrize("order", ["ASC", "DESC", "ASC NULLS FIRST", "DESC NULLS FIRST"])
@@ -91,32 +70,6 @@ def test_other_elements_are_taken_from_the_list(site: Site, sql: str) -> None:
     assert not site.differs(sql)
 
 
-@pytest.mark.parametrize("position", ["count(*)", "count(*) + 1", "1 - count(*)", "count(few)"])
-def test_selection_accepts_any_position(site: Site, position: str) -> None:
-    sql = f"SELECT list(x ORDER BY x)[{position}] AS a FROM events GROUP BY floor(cbrt(k))"
-    assert SELECTION in site.physical(sql)
-    assert not site.differs(sql)
-
-
-@pytest.mark.parametrize(
-    "sql",
-    [
-        f"SELECT {element(0.9)} FROM events",
-        f"SELECT {element(0.9)} AS a FROM events UNION ALL SELECT 1 ORDER BY {element(0.9)}",
-        f"SELECT {element(0.1)} AS a FROM events",
-        f"SELECT {element(0.6)} AS a, {element(0.7)} AS b FROM events",
-        f"SELECT {element(0.9)} - {element(0.9, 'k')} AS a FROM events",
-        f"SELECT {element(0.9)} + g AS a FROM events GROUP BY g",
-        f"SELECT max({element(0.9)}) OVER () AS a FROM events GROUP BY g",
-        f"SELECT {element(0.9)} AS a FROM events GROUP BY g HAVING {element(0.9)} > 0",
-        "SELECT if(count(*) < 9, list(x ORDER BY x)[count(*)::TINYINT], 0) AS a FROM events",
-    ],
-)
-def test_other_lists_are_sorted(site: Site, sql: str) -> None:
-    assert SELECTION not in site.physical(sql)
-    assert not site.differs(sql)
-
-
 @pytest.mark.parametrize(
     ("key", "source", "is_dropped"),
     [
@@ -162,10 +115,6 @@ def test_nulls_first_depends_on_the_shards_of_its_own_table(site: Site) -> None:
 def test_translated_statements_avoid_the_sort() -> None:
     first = "SELECT * FROM (SELECT id, row_number() OVER (PARTITION BY store ORDER BY id {}) AS r "
     first += "FROM sales) s WHERE r = 1"
-    p95 = "percentile_cont(0.95) WITHIN GROUP (ORDER BY price)"
     with planning_gateway(1, {}) as gateway:
         for dialect, order in (("postgres", "DESC"), ("mysql", "ASC")):
             assert "NULLS FIRST" not in gateway.plan(first.format(order), dialect).fragments[0].sql
-        for item in (p95, f"round({p95}::numeric, 1)"):
-            sql = f"SELECT store, {item} FROM sales GROUP BY 1 ORDER BY 2 DESC"
-            assert SELECTION in gateway.plan(sql, "postgres").fragments[0].sql

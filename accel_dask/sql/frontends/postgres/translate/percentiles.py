@@ -112,7 +112,7 @@ def _continuous(rows: _Rows, fraction: Value) -> Value:
     else:
         first, second = (rows.at(Sql(row, position)) for row in ("floor({}) + 1", "ceil({}) + 1"))
     template = "CASE WHEN {2} = 0 THEN {0} ELSE {0} + ({1} - {0}) * {2} END"
-    proportion = Value(Sql("({0} - floor({0}))", position), types.FLOAT8)
+    proportion = Value(Sql("({} % 1)", position), types.FLOAT8)
     return composed(template, rows.key.type, first, second, proportion)
 
 
