@@ -16,13 +16,11 @@ from accel_dask.access.claims import value_test
 from accel_dask.access.result_types import result_types
 from accel_dask.errors import InvalidQuery
 from accel_dask.sql.bind.scopes import Names
+from accel_dask.sql.nodes import BINARY_COMPARISONS
 from accel_dask.sql.types import without_enums
 
 _TEXT: Final = "VARCHAR"
-_COMPARISONS: Final = (
-    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ, exp.In,
-    exp.Between,
-)  # fmt: skip
+_COMPARISONS: Final = (*BINARY_COMPARISONS, exp.Between, exp.In)
 _WITH_POSITIONS: Final = (
     exp.Bracket, exp.Left, exp.RegexpExtract, exp.Right, exp.SplitPart, exp.Substring,
 )  # fmt: skip

@@ -21,14 +21,12 @@ from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
+from accel_dask.sql.nodes import BINARY_COMPARISONS
 from accel_dask.sql.printers.duckdb import placeholders
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import Kind, Type, without_enums
 
-_COMPARISONS: Final = (
-    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ, exp.In,
-    exp.Between, exp.Like, exp.ILike,
-)  # fmt: skip
+_COMPARISONS: Final = (*BINARY_COMPARISONS, exp.Between, exp.In, exp.Like, exp.ILike)
 _NAMES: Final = (exp.Table, exp.TableAlias, exp.Column, exp.Dot)
 """The nodes in which DuckDB could read a string as a name."""
 _KEYS: Final = (exp.Ordered, exp.Group, exp.Rollup, exp.Cube, exp.GroupingSets)

@@ -38,7 +38,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.frontends.duckdb.parameters import is_value
 from accel_dask.sql.functions.table import EXTRACTIONS, FUNCTIONS, names_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
-from accel_dask.sql.nodes import aliased_as, conjuncts_of, flat, has_only
+from accel_dask.sql.nodes import BINARY_COMPARISONS, aliased_as, conjuncts_of, flat, has_only
 from accel_dask.sql.rewrites.clock import is_clock_call
 from accel_dask.sql.rewrites.inlining import body_of
 from accel_dask.sql.time_zones import zone_names
@@ -86,9 +86,6 @@ PARAMETERS: Final = {
 }
 """The `Constant` that describes each kind of parameter value. Decimals have no entry."""
 
-_COMPARISONS: Final = (
-    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ,
-)  # fmt: skip
 _MATCHES: Final = (exp.Like, exp.ILike, exp.StartsWith, exp.EndsWith, exp.Contains)
 _STRICT: Final = (
     exp.Paren, exp.Cast, exp.Neg, exp.Add, exp.Sub, exp.Mul, exp.Div, exp.IntDiv, exp.Mod, exp.Abs,
@@ -341,7 +338,7 @@ class Conditions:
         if left is None or right is None or not has_only(node, "this", "expression", "negate"):
             is_given = isinstance(node, exp.Boolean | exp.Null | exp.Exists)
             return is_given or self._type(node) == BOOLEAN
-        if isinstance(node, _COMPARISONS):
+        if isinstance(node, BINARY_COMPARISONS):
             return self._compares(left, [right]) or self._compares(right, [left])
         is_match = isinstance(node, _MATCHES) and self._type(left) == VARCHAR
         return is_match and self._compares(left, [right])
@@ -453,7 +450,7 @@ class Conditions:
     def _tests_groups(self, node: exp.Expr) -> bool:
         """Return whether the condition `node` cannot run before an aggregate or window function."""
         is_test = isinstance(node, (exp.Between, exp.In, exp.Is, *_MATCHES))
-        is_comparison = isinstance(node, _COMPARISONS)
+        is_comparison = isinstance(node, BINARY_COMPARISONS)
         operands = node.iter_expressions() if is_comparison else [node.this if is_test else node]
         # These evaluate their other operands even if one is NULL.
         is_direct = isinstance(node, exp.Between | exp.In | exp.NullSafeEQ | exp.NullSafeNEQ)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from sqlglot import exp
 
@@ -21,17 +21,11 @@ from accel_dask.sql.constants import (
     is_plain_type,
     ranges_for,
 )
-from accel_dask.sql.nodes import has_only
+from accel_dask.sql.nodes import has_only, oriented
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
+from accel_dask.sql.rewrites.monotonic import LIMITS
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
-
-_IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
-    exp.GTE: (True, False),
-    exp.GT: (True, True),
-    exp.LT: (False, False),
-    exp.LTE: (False, True),
-}
 
 
 class _Operand(NamedTuple):
@@ -97,13 +91,10 @@ def limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Limi
     if isinstance(comparison, exp.Between) and has_only(comparison, "this", "low", "high"):
         low, high = comparison.args["low"], comparison.args["high"]
         ends = [(False, True, (low, high)), (True, False, (high, low))]
-    elif type(comparison) in _IS_LOWER_AND_AFTER:
-        assert comparison is not None
-        is_lower, is_after = _IS_LOWER_AND_AFTER[type(comparison)]
-        if comparison.this is node:
-            ends = [(is_after, is_lower, (comparison.expression,))]
-        else:
-            ends = [(not is_after, not is_lower, (comparison.this,))]
+    elif isinstance(comparison, exp.LT | exp.LTE | exp.GT | exp.GTE):
+        (end,) = LIMITS[oriented(comparison, node)]
+        other = comparison.expression if comparison.this is node else comparison.this
+        ends = [(end.is_after, end.is_lower, (other,))]
     else:
         return None
     if not all(is_constant(nodes[0]) and text.span(nodes[0]) for _, _, nodes in ends):

@@ -22,7 +22,14 @@ from accel_dask.sql.frontends.duckdb.ctes import cte_of, is_recursive
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.functions.records import Group
 from accel_dask.sql.functions.table import REPEATABLE, names_where
-from accel_dask.sql.nodes import GROUPING_SETS, clauses_of, count_of, own_nodes, unparenthesized
+from accel_dask.sql.nodes import (
+    BASIC_COMPARISONS,
+    GROUPING_SETS,
+    clauses_of,
+    count_of,
+    own_nodes,
+    unparenthesized,
+)
 from accel_dask.sql.tree import ITEM_TYPE, called
 from accel_dask.sql.types import Kind, Type
 
@@ -44,9 +51,7 @@ _CHEAP_NODES: Final = frozenset(
 _CHEAP_CALLS: Final = REPEATABLE & names_where(
     lambda row: row.group in {Group.NUMBERS, Group.TIMES} or row.rollup
 )
-_COMPARISONS: Final = (
-    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.In, exp.Is,
-)  # fmt: skip
+_COMPARISONS: Final = (*BASIC_COMPARISONS, exp.Between, exp.In, exp.Is)
 _EXPENSIVE_NODES: Final = frozenset([exp.Join, exp.Like, exp.ILike, exp.Collate])
 _COPYING: Final = (exp.Paren, exp.Coalesce, exp.Min, exp.Max)
 _FINAL_USES: Final = (exp.Select, exp.Alias, exp.Group, exp.Ordered, exp.Count)

@@ -15,6 +15,16 @@ SEARCHES: Final = (
     exp.StrPosition,
 )  # fmt: skip
 """The functions that search their first argument for their second one, as LIKE does."""
+BASIC_COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.LT, exp.LTE, exp.GT, exp.GTE)
+"""The comparisons of two operands that are NULL if either operand is NULL."""
+COMPARISON_SIGNS: Final[dict[type[exp.Expr], str]] = {
+    exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
+}  # fmt: skip
+BINARY_COMPARISONS: Final = (*BASIC_COMPARISONS, exp.NullSafeEQ, exp.NullSafeNEQ)
+"""The basic comparisons, and IS [NOT] DISTINCT FROM."""
+_MIRRORED: Final[dict[type[exp.Expr], type[exp.Expr]]] = {
+    exp.LT: exp.GT, exp.LTE: exp.GTE, exp.GT: exp.LT, exp.GTE: exp.LTE,
+}  # fmt: skip
 
 
 def has_only(node: exp.Expr, *names: str) -> bool:
@@ -26,6 +36,15 @@ def has_only(node: exp.Expr, *names: str) -> bool:
         if value and name not in names:
             return False
     return True
+
+
+def oriented(comparison: exp.Expr, operand: exp.Expr) -> type[exp.Expr]:
+    """Return the class that `comparison` would have with `operand` on its left side.
+
+    For the operand `x` of `5 < x`, that is `exp.GT`.
+    """
+    kind = type(comparison)
+    return kind if comparison.this is operand else _MIRRORED.get(kind, kind)
 
 
 def conjuncts_of(node: exp.Expr) -> list[exp.Expr]:

@@ -20,10 +20,10 @@ from accel_dask.sql.bind.binder import join_type_of
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Source, type_of
 from accel_dask.sql.frontends.duckdb.implicit_names import is_unnamed_field
-from accel_dask.sql.nodes import clauses_of, conjuncts_of, unparenthesized
+from accel_dask.sql.nodes import BASIC_COMPARISONS, clauses_of, conjuncts_of, unparenthesized
 from accel_dask.sql.types import Type
 
-_COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
+_COMPARISONS: Final = (*BASIC_COMPARISONS, exp.Between)
 
 
 class Deferred(NamedTuple):

@@ -14,19 +14,9 @@ from sqlglot import exp
 
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
-from accel_dask.sql.nodes import unparenthesized
+from accel_dask.sql.nodes import BINARY_COMPARISONS, unparenthesized
 from accel_dask.sql.types import VARCHAR, Kind
 
-_COMPARISONS: Final = (
-    exp.EQ,
-    exp.NEQ,
-    exp.GT,
-    exp.GTE,
-    exp.LT,
-    exp.LTE,
-    exp.NullSafeEQ,
-    exp.NullSafeNEQ,
-)
 _CONSTANT_PARTS: Final = (
     exp.Literal,
     exp.Neg,
@@ -86,7 +76,7 @@ class _Reader:
             return self.can_push_down(node.this)
         if isinstance(node, exp.Is):
             return self._is_own(node.this) and isinstance(node.expression, exp.Null)
-        if isinstance(node, _COMPARISONS):
+        if isinstance(node, BINARY_COMPARISONS):
             return self._compares(node.this, [node.expression]) or self._compares(
                 node.expression, [node.this]
             )

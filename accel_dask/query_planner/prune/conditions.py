@@ -41,19 +41,18 @@ from accel_dask.sql.constants import (
     ranges_for,
 )
 from accel_dask.sql.folding import branches_of
-from accel_dask.sql.nodes import flat, has_only, names_in, unparenthesized
+from accel_dask.sql.nodes import (
+    COMPARISON_SIGNS,
+    flat,
+    has_only,
+    names_in,
+    oriented,
+    unparenthesized,
+)
 from accel_dask.sql.tree import Values, called, parameter_of
 
-OPERATORS: Final[dict[type[exp.Expr], str]] = {
-    exp.EQ: "=",
-    exp.NEQ: "<>",
-    exp.LT: "<",
-    exp.LTE: "<=",
-    exp.GT: ">",
-    exp.GTE: ">=",
-}
 _MATCHES: Final[dict[type[exp.Expr], str]] = {
-    **{kind: operator for kind, operator in OPERATORS.items() if operator != "<>"},
+    **{kind: operator for kind, operator in COMPARISON_SIGNS.items() if operator != "<>"},
     exp.In: "=",
     exp.Like: "=",
     exp.Between: "BETWEEN",
@@ -62,7 +61,6 @@ _WILD: Final = re.compile(r"[%_\\]")
 _MAX_PREFIX: Final = 64
 _MAX_PREFIXES: Final = 100
 _MAX_BRANCHES: Final = 16
-FLIPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
 Condition = Callable[[Values], Predicate]
@@ -174,14 +172,14 @@ def _column(node: exp.Expr, resolve: Resolve) -> Condition:
 def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
     if not has_only(node, "this", "expression"):
         return OPAQUE
-    operator, left, right = OPERATORS[type(node)], node.this, node.expression
+    operator, left, right = COMPARISON_SIGNS[type(node)], node.this, node.expression
     if (operator, type(right)) == ("=", exp.Any):
         return _in_list(left, right.this, resolve)
     on_left, on_right = bool(names_in([left])), bool(names_in([right]))
     if on_left and on_right:
         return OPAQUE
     if on_right:
-        operator, left, right = FLIPPED[operator], right, left
+        operator, left, right = COMPARISON_SIGNS[oriented(node, right)], right, left
     if not (on_left or on_right):
         one, other = evaluator(left), evaluator(right)
         return lambda values: _constants_compared(operator, one(values), other(values))
@@ -400,5 +398,5 @@ _CONVERSIONS: Final[dict[type[exp.Expr], Callable[[exp.Expr, Resolve], Condition
     exp.Is: _is,
     exp.Like: _prefix_match,
     exp.StartsWith: _prefix_match,
-    **dict.fromkeys(OPERATORS, _comparison),
+    **dict.fromkeys(COMPARISON_SIGNS, _comparison),
 }

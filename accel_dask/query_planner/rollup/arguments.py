@@ -13,7 +13,7 @@ from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExp
 from accel_dask.model.names import quoted_text
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.calls import distinct_argument, plain_arguments, without_filter
-from accel_dask.sql.nodes import has_only
+from accel_dask.sql.nodes import COMPARISON_SIGNS, has_only
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import IS_PLUS, called, parameter_of, span_of
@@ -23,8 +23,7 @@ _ARITHMETIC: Final[dict[type, str]] = {
     exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.IntDiv: "//", exp.Mod: "%",
     exp.DPipe: "||",
 }  # fmt: skip
-_PREDICATES: Final[dict[type, str]] = {
-    exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
+_PREDICATES: Final[dict[type, str]] = COMPARISON_SIGNS | {
     exp.Between: "BETWEEN", exp.In: "IN", exp.Like: "LIKE", exp.ILike: "ILIKE", exp.Is: "IS NULL",
     exp.Glob: "GLOB", exp.NullSafeEQ: "=", exp.NullSafeNEQ: "<>",
 }  # fmt: skip

@@ -29,12 +29,13 @@ from accel_dask.sql.frontends.duckdb.implicit_names import (
     name_preserving_edits,
 )
 from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
+from accel_dask.sql.nodes import BASIC_COMPARISONS
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, ParsedQuery, span_of
 from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ
 
 _TIMES: Final = date_part.TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
-_COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
+_COMPARISONS: Final = (*BASIC_COMPARISONS, exp.Between)
 _AVERAGES: Final = names_of("avg")
 _OTHER_UNITS: Final = frozenset(exp.DType[name] for name in date_part.TYPES)
 

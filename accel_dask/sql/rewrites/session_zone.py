@@ -27,6 +27,7 @@ from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import marker_edits
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS, EXTRACTIONS, names_of
+from accel_dask.sql.nodes import BINARY_COMPARISONS
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called
@@ -60,10 +61,7 @@ _PASSING: Final = (
     exp.First, exp.Last, exp.FirstValue, exp.LastValue, exp.Lag, exp.Lead,
 )  # fmt: skip
 """The nodes that return a value of their first operand."""
-_COMPARISONS: Final = (
-    exp.EQ, exp.NEQ, exp.LT, exp.LTE, exp.GT, exp.GTE, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Between,
-    exp.In,
-)  # fmt: skip
+_COMPARISONS: Final = (*BINARY_COMPARISONS, exp.Between, exp.In)
 _CHOICES: Final = (exp.Coalesce, exp.Greatest, exp.Least)
 _INDIFFERENT: Final = (
     exp.Ordered, exp.Group, exp.Rollup, exp.Cube, exp.Count, exp.ApproxDistinct, exp.Exists,

@@ -34,7 +34,7 @@ from accel_dask.sql.constants import (
     units_later,
 )
 from accel_dask.sql.folding import is_conditional
-from accel_dask.sql.nodes import has_only, unparenthesized
+from accel_dask.sql.nodes import has_only, oriented, unparenthesized
 from accel_dask.sql.rewrites.monotonic import (
     EPSILON,
     FROM,
@@ -66,12 +66,6 @@ _LIMITS: Final[dict[type[exp.Expr], tuple[Limit, ...]]] = {
     exp.Like: (FROM, THROUGH),
 }
 COMPARISONS: Final = tuple(_LIMITS)
-_MIRRORED: Final[dict[type[exp.Expr], type[exp.Expr]]] = {
-    exp.GTE: exp.LTE,
-    exp.GT: exp.LT,
-    exp.LT: exp.GT,
-    exp.LTE: exp.GTE,
-}
 _MONTH: Final = 30 * DAY_MICROSECONDS
 """The length of a month in a comparison of intervals."""
 _SAMPLE_SECONDS: Final = 10**9
@@ -123,10 +117,9 @@ class TimeFunction(NamedTuple):
         The result returns the equivalent conditions on the column, or None if there are none. They
         are false instead of NULL outside the `domain` of a step.
         """
-        kind = type(comparison)
-        limits = _LIMITS[kind if comparison.this is operand else _MIRRORED.get(kind, kind)]
+        limits = _LIMITS[oriented(comparison, operand)]
         is_decreasing = sum(step.is_decreasing for step in self.steps) % 2 == 1
-        ranges = partial(self.ranges, is_like=kind is exp.Like)
+        ranges = partial(self.ranges, is_like=type(comparison) is exp.Like)
         return partial(_terms, self.kind, ranges, self.steps, is_decreasing, limits, constants)
 
 

@@ -38,7 +38,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.lexer.fingerprint import CAST_LISTS, DUCKDB, LISTS, Fingerprint
-from accel_dask.sql.nodes import GROUPING_SETS, SEARCHES, has_only
+from accel_dask.sql.nodes import BASIC_COMPARISONS, GROUPING_SETS, SEARCHES, has_only
 from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
@@ -61,7 +61,7 @@ from accel_dask.sql.tree import (
 
 _Located = TypeVar("_Located", Edit, ParameterMark, TableReference)
 
-_ORDERINGS: Final = (exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between)
+_ORDERINGS: Final = (*BASIC_COMPARISONS, exp.Between)
 _COMPARISONS: Final = (*_ORDERINGS, exp.In, exp.Like, exp.ILike, exp.NullSafeEQ, exp.NullSafeNEQ)
 _AROUND_SELECTS: Final = (
     exp.Subquery,

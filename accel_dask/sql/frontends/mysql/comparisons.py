@@ -31,9 +31,10 @@ from accel_dask.sql.frontends.mysql.collations import has_quotation_mark, is_cas
 from accel_dask.sql.frontends.mysql.expressions import translate_expression, written
 from accel_dask.sql.frontends.mysql.scope import Context, Scope
 from accel_dask.sql.frontends.mysql.values import MOMENTS, NULL, Kind, Value, literal
+from accel_dask.sql.nodes import BASIC_COMPARISONS
 from accel_dask.sql.templates import SqlTemplate, marker
 
-_COMPARISONS: Final = (exp.EQ, exp.NEQ, exp.LT, exp.LTE, exp.GT, exp.GTE, exp.Between, exp.In)
+_COMPARISONS: Final = (*BASIC_COMPARISONS, exp.Between, exp.In)
 _NUMBER: Final = re.compile(r"(?:0|[1-9][0-9]{0,17})(?:\.[0-9]{1,18})?")
 _EXACT: Final = (Kind.INTEGER, Kind.DECIMAL)
 _APPLIED: Final = Value("", NULL.type)

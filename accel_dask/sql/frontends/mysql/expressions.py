@@ -36,11 +36,9 @@ from accel_dask.sql.frontends.mysql.values import (
     literal,
     null_of,
 )
+from accel_dask.sql.nodes import COMPARISON_SIGNS
 
-_COMPARISONS: Final[dict[type[exp.Expr], str]] = {
-    exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
-    exp.NullSafeEQ: "IS NOT DISTINCT FROM",
-}  # fmt: skip
+_COMPARISONS: Final = {**COMPARISON_SIGNS, exp.NullSafeEQ: "IS NOT DISTINCT FROM"}
 _BARE_FUNCTIONS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
 """Functions that can be called without parentheses. sqlglot parses such a call as a column name."""
 _PREDICATES: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
