@@ -21,7 +21,7 @@ from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
-from accel_dask.sql.nodes import BINARY_COMPARISONS
+from accel_dask.sql.nodes import BINARY_COMPARISONS, outermost
 from accel_dask.sql.printers.duckdb import placeholders
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import Kind, Type, without_enums
@@ -65,8 +65,7 @@ def _is_name(node: exp.Expr) -> bool:
 
 def _is_position(node: exp.Expr) -> bool:
     """Return whether an integer in place of `node` would be the position of a result column."""
-    while isinstance(node.parent, exp.Paren | exp.Tuple):
-        node = node.parent
+    node = outermost(node, exp.Paren, exp.Tuple)
     is_distinct_key = isinstance(node.parent, exp.Distinct) and node.arg_key == "on"
     return is_distinct_key or isinstance(node.parent, _KEYS)
 

@@ -21,7 +21,7 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.clauses import IMPLICIT_ALIAS
 from accel_dask.sql.functions.table import CLOCK_WORDS
-from accel_dask.sql.nodes import has_only, opaque_part, own_select
+from accel_dask.sql.nodes import has_only, opaque_part, outermost, own_select
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.rewrites.inlining import CLAUSES, Inputs, outer_sort_keys, where_offset
 from accel_dask.sql.tree import Edit, TableReference, names_function, span_of
@@ -216,9 +216,7 @@ def _values(
 
 def _is_parenthesized_item(column: exp.Column, select: exp.Select) -> bool:
     """Return whether `column` names a result column from inside parentheses, as in `SELECT (x)`."""
-    node = column.parent
-    while isinstance(node, exp.Paren):
-        node = node.parent
+    node = outermost(column, exp.Paren).parent
     return node is select and column.parent is not select
 
 

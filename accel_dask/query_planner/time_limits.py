@@ -21,7 +21,7 @@ from accel_dask.sql.constants import (
     is_plain_type,
     ranges_for,
 )
-from accel_dask.sql.nodes import has_only, oriented
+from accel_dask.sql.nodes import has_only, oriented, outermost
 from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.rewrites.monotonic import LIMITS
 from accel_dask.sql.templates import SqlTemplate
@@ -103,9 +103,7 @@ def limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Limi
     kinds = {kind_of(names.type_of(nodes[0])) for _, _, nodes in ends}
     if node.unnest() is not column and not kinds <= ({"double"} if is_unix else TIMES):
         return None
-    clause = comparison.parent
-    while clause is not None and type(clause) in {exp.And, exp.Paren}:
-        clause = clause.parent
+    clause = outermost(comparison, exp.And, exp.Paren).parent
     filters = isinstance(clause, exp.Where) and isinstance(clause.parent, exp.Select)
     printer = SplicedText(text.parsed, parameter_edits(text.parsed))
     return tuple(

@@ -27,6 +27,7 @@ from accel_dask.sql.nodes import (
     GROUPING_SETS,
     clauses_of,
     count_of,
+    outermost,
     own_nodes,
     unparenthesized,
 )
@@ -157,9 +158,8 @@ class Estimator:
         kind = self._names.type_of(node)
         if kind.is_number or kind.is_time or kind.kind is Kind.BOOLEAN:
             return True
-        value: exp.Expr = node
-        while isinstance(use := value.parent, _COPYING):
-            value = use
+        value = outermost(node, *_COPYING)
+        use = value.parent
         if isinstance(use, _COMPARISONS):
             # An operand of another type would convert the column, and `x IN column` searches it.
             others = [unparenthesized(one) for one in use.iter_expressions() if one is not value]

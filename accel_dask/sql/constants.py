@@ -24,7 +24,8 @@ from sqlglot import exp
 from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB, LiteralType
 from accel_dask.sql.lexer.rules import WHITESPACE
-from accel_dask.sql.tree import IS_PLUS, WRITTEN, Values, called, parameter_of, span_of
+from accel_dask.sql.nodes import unparenthesized
+from accel_dask.sql.tree import WRITTEN, Values, called, parameter_of, span_of
 from accel_dask.sql.zone_rules import ZoneRules, Zones
 
 DATE, TIMESTAMP, TIMESTAMPTZ = "date", "timestamp", "timestamptz"
@@ -261,8 +262,7 @@ def evaluator(
 
 def _compiled(node: exp.Expr, options: _Options) -> _Compiled | Constant:
     with_clock, zones, number_of = options
-    while type(node) is exp.Paren and not node.meta_get(IS_PLUS):
-        node = node.this
+    node = unparenthesized(node)
     if isinstance(node, exp.Literal):
         return _compiled_literal(node, number_of(node))
     if with_clock and (kind := CLOCK_KINDS.get(called(node))) and not any(node.iter_expressions()):

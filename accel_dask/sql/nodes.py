@@ -113,6 +113,21 @@ def unparenthesized(node: exp.Expr) -> exp.Expr:
     return node
 
 
+def outermost(node: exp.Expr, *wrappers: type[exp.Expr]) -> exp.Expr:
+    """Return the outermost of the `wrappers` that directly surround `node`, or else `node`.
+
+    The parent of the result is the first ancestor of another class.
+    """
+    while isinstance(node.parent, wrappers):
+        node = node.parent
+    return node
+
+
+def is_cast(node: exp.Expr) -> bool:
+    """Return whether `node` is a CAST or a TRY_CAST that has only an operand and a type."""
+    return isinstance(node, exp.Cast) and has_only(node, "this", "to", "safe")
+
+
 def own_select(table: exp.Expr) -> exp.Select | None:
     """Return the SELECT that has `table` in its FROM or JOIN clause.
 
@@ -194,10 +209,7 @@ def passes_collation(node: exp.Expr) -> bool:
     """
     if not isinstance(node, exp.Collate):
         return False
-    around = node.parent
-    while isinstance(around, exp.Paren):
-        around = around.parent
-    return not isinstance(around, exp.Predicate)
+    return not isinstance(outermost(node, exp.Paren).parent, exp.Predicate)
 
 
 def may_be_opaque(nodes: Iterable[exp.Expr]) -> bool:

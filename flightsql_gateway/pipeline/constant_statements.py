@@ -22,6 +22,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import QueryPlan, Verdict
 from accel_dask.sql.frontends.duckdb.statement import Statement
+from accel_dask.sql.nodes import bare
 from accel_dask.sql.tree import CATALOG, ParsedQuery, called, span_of
 
 _MAX_SQL_LENGTH: Final = 500
@@ -128,7 +129,7 @@ def _constant(projection: exp.Expr, parsed: ParsedQuery) -> _Constant | None:
 
     Return None if the gateway's result could differ from DuckDB's.
     """
-    node = projection.this if isinstance(projection, exp.Alias) else projection
+    node = bare(projection)
     constant = _literal(node) or _session_function(node, parsed)
     if constant is not None and isinstance(projection, exp.Alias):
         return constant._replace(name=projection.alias)

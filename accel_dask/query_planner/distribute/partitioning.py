@@ -40,6 +40,7 @@ from accel_dask.sql.nodes import (
     conjuncts_of,
     count_of,
     has_only,
+    outermost,
     own_select,
     unparenthesized,
 )
@@ -464,8 +465,7 @@ def check_repeatable(parts: Iterable[exp.Expr], computed: frozenset[int] = froze
 
 
 def _treats_null_as_false(condition: exp.Expr) -> bool:
-    while isinstance(condition.parent, exp.And | exp.Or | exp.Paren):
-        condition = condition.parent
+    condition = outermost(condition, exp.And, exp.Or, exp.Paren)
     owner = condition.parent
     if isinstance(owner, exp.If) and condition.arg_key == "this":
         return not (isinstance(owner.parent, exp.Case) and owner.parent.this)

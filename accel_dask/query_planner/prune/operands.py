@@ -22,7 +22,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.date_numbers import NUMBERINGS, PART_NODES, WIDE_NUMBERS, numbering_of
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
 from accel_dask.sql.functions.table import EXTRACTIONS
-from accel_dask.sql.nodes import has_only, unparenthesized
+from accel_dask.sql.nodes import has_only, is_cast, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import MAX_DIGITS, Kind, Type
@@ -127,8 +127,7 @@ def _applied(step: Step, kind: str, inner: Operand) -> Operand:
 
 def _cast_type(node: exp.Expr) -> str:
     """Return the name of the type to which `node` casts its operand, or '' if it is no cast."""
-    is_cast = isinstance(node, exp.Cast) and has_only(node, "this", "to", "safe")
-    return declared_type(node.args["to"]).name if is_cast else ""
+    return declared_type(node.args["to"]).name if is_cast(node) else ""
 
 
 def _guarded(node: exp.Expr, resolve: Resolve) -> Operand | None:
@@ -164,10 +163,10 @@ def _assumed(null: exp.Expr | None, node: exp.Expr) -> Folded:
 
 
 def _cast_of_time(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
-    if isinstance(node, exp.Cast) and has_only(node, "this", "to", "safe"):
-        if is_plain_type(node.to, DATE_TYPES):
+    if is_cast(node):
+        if is_plain_type(node.args["to"], DATE_TYPES):
             return ("trunc", "day"), "date", node.this
-        if is_plain_type(node.to, TIME_TYPES):
+        if is_plain_type(node.args["to"], TIME_TYPES):
             return SAME, "timestamp", node.this
     elif called(node) == "date" and len(arguments := [*node.iter_expressions()]) == 1:
         return ("trunc", "day"), "date", arguments[0]

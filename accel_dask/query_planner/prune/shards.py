@@ -34,6 +34,7 @@ from accel_dask.sql.bind.scans import ImpliedRange
 from accel_dask.sql.bind.sources import FIELD, Definition, Operand, Place, Resolver
 from accel_dask.sql.constants import TIMES
 from accel_dask.sql.log_privacy import without_text
+from accel_dask.sql.nodes import outermost
 from accel_dask.sql.tree import Values
 
 logger = logging.getLogger(__name__)
@@ -108,9 +109,7 @@ class Pruning:
 
 
 def _is_wrapped_time(column: exp.Column, operand: Operand) -> bool:
-    node = column.parent
-    while isinstance(node, exp.Paren):
-        node = node.parent
+    node = outermost(column, exp.Paren).parent
     if operand.steps:
         return operand.steps[0][0] != FIELD
     return operand.kind in TIMES and not isinstance(node, exp.Predicate)

@@ -15,6 +15,7 @@ from accel_dask.sql.nodes import (
     distinct_keys,
     has_only,
     limit_of,
+    outermost,
     unparenthesized,
 )
 
@@ -34,9 +35,7 @@ class SemiJoin(NamedTuple):
     @property
     def is_filter(self) -> bool:
         """Whether the statement's result is the same if the match is NULL instead of false."""
-        around = self.test.parent
-        while around is not None and type(around) in {exp.And, exp.Or, exp.Paren}:
-            around = around.parent
+        around = outermost(self.test, exp.And, exp.Or, exp.Paren).parent
         return not self.is_negated and type(around) is exp.Where
 
 

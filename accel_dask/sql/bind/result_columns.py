@@ -23,8 +23,8 @@ from accel_dask.sql.calls import returns_rows
 from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.implicit_names import has_columns_call
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
-from accel_dask.sql.nodes import has_only, unparenthesized
-from accel_dask.sql.tree import IS_PLUS, called
+from accel_dask.sql.nodes import bare, has_only, unparenthesized
+from accel_dask.sql.tree import called
 from accel_dask.sql.types import UNKNOWN, Type
 
 Types = Callable[[str], list[Type]]
@@ -153,9 +153,7 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types, may_expand: bool) 
     if isinstance(item, exp.Column) and isinstance(item.this, exp.Star):
         return _apply_star_modifiers(item.this, _qualified_star(item, joined))
     name = item.alias if isinstance(item, exp.Alias) else ""
-    inner = item.this if isinstance(item, exp.Alias) else item
-    while isinstance(inner, exp.Paren) and IS_PLUS not in inner.meta:
-        inner = inner.this
+    inner = unparenthesized(bare(item))
     if isinstance(inner, exp.Column):
         key = joined.key_of(inner)
         spelling = name or joined.spelling_of(inner)

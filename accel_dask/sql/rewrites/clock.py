@@ -53,7 +53,7 @@ from accel_dask.sql.frontends.duckdb.parameters import (
 from accel_dask.sql.frontends.duckdb.parse import has_room
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import is_scannable
-from accel_dask.sql.nodes import GROUPING_SETS, bare, has_only, unparenthesized
+from accel_dask.sql.nodes import GROUPING_SETS, bare, has_only, outermost, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import COMPARISONS, Term, time_function
@@ -362,8 +362,7 @@ def _filters_rows(comparison: exp.Expr) -> bool:
 
 
 def _treats_null_as_false(condition: exp.Expr) -> bool:
-    while isinstance(condition.parent, exp.And | exp.Or | exp.Paren):
-        condition = condition.parent
+    condition = outermost(condition, exp.And, exp.Or, exp.Paren)
     return isinstance(condition.parent, exp.Where) or condition.arg_key == "on"
 
 

@@ -47,7 +47,7 @@ from accel_dask.sql.folding import (
     time_test,
 )
 from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
-from accel_dask.sql.nodes import conjuncts_of, has_only, unparenthesized
+from accel_dask.sql.nodes import conjuncts_of, has_only, is_cast, unparenthesized
 from accel_dask.sql.rewrites.session_zone import unit_of
 from accel_dask.sql.tree import Values, called
 from accel_dask.sql.zone_rules import ZoneRules, Zones
@@ -191,7 +191,7 @@ class Inverter:
         if is_conditional(node):
             guard = self.guard(node)
             return self._date_part(guard.operand) if guard and guard.is_identity else None
-        is_wide = _is_cast(node) and declared_type(node.args["to"]).name in WIDE_NUMBERS
+        is_wide = is_cast(node) and declared_type(node.args["to"]).name in WIDE_NUMBERS
         if is_wide or (called(node) == "trunc" and has_only(node, "this")):
             return self._date_part(node.this)
         part = _part(node) or PART_NODES.get(type(node))
@@ -365,7 +365,7 @@ class Inverter:
             if part in parts or id(part) in checked or self.is_time(part):
                 continue
             operands, found = [*part.iter_expressions()], self._names.type_of(part)
-            if _is_cast(part):
+            if is_cast(part):
                 operands = [part.this]
                 is_valid = found in _KINDS or found == types.VARCHAR or self.kind(part) == INTEGER
             elif isinstance(part, (exp.Add, exp.Mul, exp.Neg, *LIMITS)):
@@ -396,7 +396,7 @@ class Inverter:
             first = rules.instant if inner == TIMESTAMPTZ else partial(_local_time, rules)
         elif unit := _truncation(node, kind, inner):
             first = partial(rounded_up, unit=unit)
-        elif not zone and not _is_cast(node):
+        elif not zone and not is_cast(node):
             return None
 
         def inverse(threshold: Fraction, _: Values) -> Fraction:
@@ -534,7 +534,7 @@ def _next(threshold: Fraction, unit: int) -> int:
 def _number_function(node: exp.Expr, operand: exp.Expr, kind: str, inner: str) -> Step | None:
     """Return the step for a cast or a rounding of a number."""
     is_floor = isinstance(node, exp.Floor) and has_only(node, "this")
-    if not is_floor and not (type(node) is exp.Cast and _is_cast(node)):
+    if not is_floor and not (type(node) is exp.Cast and is_cast(node)):
         return None
     to = types.BIGINT if is_floor else declared_type(node.args["to"])
     if kind != INTEGER and not _converts_exactly(inner, kind):
@@ -652,10 +652,6 @@ def _local_time(rules: ZoneRules, instant: int) -> int:
     return rules.local_time(instant)
 
 
-def _is_cast(node: exp.Expr) -> bool:
-    return isinstance(node, exp.Cast) and has_only(node, "this", "to", "safe")
-
-
 def _part(node: exp.Expr) -> str:
     """Return the part that `extract` or `date_part` returns, or '' for another node."""
     is_part = isinstance(node, exp.Extract) or called(node) in EXTRACTIONS
@@ -667,5 +663,5 @@ def _truncation(node: exp.Expr, kind: str, inner: str) -> str:
     if isinstance(node, exp.DateTrunc | exp.TimestampTrunc) and has_only(node, "this", "unit"):
         unit = unit_of(node)
         return unit if unit in UNITS and inner != DATE else ""
-    is_date = _is_cast(node) or (called(node) == "date" and has_only(node, "this"))
+    is_date = is_cast(node) or (called(node) == "date" and has_only(node, "this"))
     return "day" if is_date and kind == DATE else ""

@@ -27,7 +27,7 @@ from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import marker_edits
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS, EXTRACTIONS, names_of
-from accel_dask.sql.nodes import BINARY_COMPARISONS
+from accel_dask.sql.nodes import BINARY_COMPARISONS, outermost
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called
@@ -443,8 +443,7 @@ def _is_indifferent(node: exp.Expr) -> bool:
 
 def _is_relation(query: exp.Expr) -> bool:
     """Return whether the result of `query` is used as a table, and not as a value."""
-    while isinstance(query.parent, exp.Subquery | exp.SetOperation):
-        query = query.parent
+    query = outermost(query, exp.Subquery, exp.SetOperation)
     owners = exp.From | exp.Join | exp.CTE | exp.Lateral | exp.Exists
     return query.parent is None or (query.arg_key == "this" and isinstance(query.parent, owners))
 

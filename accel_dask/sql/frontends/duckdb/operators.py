@@ -12,6 +12,7 @@ from sqlglot.tokenizer_core import TokenType
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.lookahead import ENDS_OF_OPERAND, LookaheadParser
 from accel_dask.sql.functions.table import names_of
+from accel_dask.sql.nodes import outermost
 from accel_dask.sql.tree import SPELLING, called
 
 _T = TokenType
@@ -67,9 +68,7 @@ def check_arrow(node: exp.JSONExtract) -> None:
     """
     if called(node):
         return
-    argument: exp.Expr = node
-    while isinstance(argument.parent, exp.Paren | exp.JSONExtract | exp.JSONExtractScalar):
-        argument = argument.parent
+    argument = outermost(node, exp.Paren, exp.JSONExtract, exp.JSONExtractScalar)
     call = argument.parent
     if call and called(call) in _WITH_LAMBDA and [*call.iter_expressions()][-1] is argument:
         raise UnsupportedQuery(

@@ -36,7 +36,7 @@ from accel_dask.sql.frontends.mysql.values import (
     literal,
     null_of,
 )
-from accel_dask.sql.nodes import COMPARISON_SIGNS
+from accel_dask.sql.nodes import COMPARISON_SIGNS, outermost
 
 _COMPARISONS: Final = {**COMPARISON_SIGNS, exp.NullSafeEQ: "IS NOT DISTINCT FROM"}
 _BARE_FUNCTIONS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
@@ -277,12 +277,9 @@ def _row_in_subquery(node: exp.Expr, query: exp.Expr, scope: Scope) -> Value:
     pairs = zip(values, columns, strict=True)
     test = joined(" AND ", (calls.compare("=", *pair).sql for pair in pairs))
     matches = "EXISTS (SELECT 1 FROM ({}) AS s WHERE {})"
-    parent = node.parent
-    while isinstance(parent, exp.And | exp.Or | exp.Paren):
-        parent = parent.parent
-    if isinstance(parent, exp.Where | exp.Having) and not node.args.get(
-        "negate"
-    ):  # NULL acts as FALSE
+    clause = outermost(node, exp.And, exp.Or, exp.Paren).parent
+    # In these clauses, NULL acts as FALSE.
+    if isinstance(clause, exp.Where | exp.Having) and not node.args.get("negate"):
         return BOOLEAN.value("({})", NestedQuery(matches, rows.sql, test))
     found, unknown = (NestedQuery(matches, rows.sql, x) for x in (test, Sql("({}) IS NULL", test)))
     return BOOLEAN.value("CASE WHEN {} THEN TRUE WHEN {} THEN NULL ELSE FALSE END", found, unknown)
