@@ -256,7 +256,7 @@ class _Rewriter:
         for condition in conjuncts_of(where.this):
             node = condition.parent if isinstance(condition, exp.Or) else condition
             span = self._text.span(condition)
-            if span is None or any(one.start < span[1] and span[0] < one.end for one in edits):
+            if span is None or any(one.overlaps(*span) for one in edits):
                 continue
             if all(map(self._is_independent, condition.walk())):
                 while node and node.unnest() is condition and (span := self._text.span(node)):

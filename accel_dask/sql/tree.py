@@ -127,6 +127,10 @@ class Edit:
     alias: str = ""
     """The quoted name, if the edit only gives a select-list item its implicit name."""
 
+    def overlaps(self, start: int, end: int) -> bool:
+        """Return whether the edit changes that range. An insertion at either end does not."""
+        return self.start < end and start < self.end
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParameterMark:

@@ -44,7 +44,7 @@ def period_edits(text: SplicedText, names: Names, placeholders: Placeholders) ->
     found = {id(one): _bounds(one, text, names) for one in conjuncts_of(where.this)}
     for operands in _adjacent(where.this, lambda one: bool(found[id(one)])):
         first, last = text.span(operands[0]), text.span(operands[-1])
-        if not (first and last) or any(e.start < last[1] and e.end > first[0] for e in text.edits):
+        if not (first and last) or any(edit.overlaps(first[0], last[1]) for edit in text.edits):
             continue
         (start, _), (_, end) = first, last
         bounds = [bound for one in operands for c in conjuncts_of(one) for bound in found[id(c)]]

@@ -411,7 +411,7 @@ def editable_span(call: exp.Expr, text: SplicedText) -> tuple[int, int] | None:
     span = text.span(call)
     if span is None or isinstance(call.parent, exp.Dot) or is_part_of_name(call):
         return None
-    return None if any(e.start < span[1] and e.end > span[0] for e in text.edits) else span
+    return None if any(edit.overlaps(*span) for edit in text.edits) else span
 
 
 def _sql(column: exp.Column) -> str:

@@ -137,7 +137,7 @@ class Printer:
 
 def overlap(edits: Sequence[Edit], others: Sequence[Edit]) -> bool:
     """Return whether `edits` copy text, such as an aggregate's argument, that `others` change."""
-    return any(a.start < b.end and b.start < a.end for a in edits for b in others)
+    return any(a.overlaps(b.start, b.end) for a in edits for b in others)
 
 
 def with_edits_applied(
