@@ -79,6 +79,11 @@ class ExecutorRoute:
     def is_cold(self) -> bool:
         return self.kind is ExecutorKind.COLD
 
+    @property
+    def label(self) -> str:
+        """The name of the executor in plans and receipts."""
+        return f"{self.worker}/{self.generation}{' (cold)' if self.is_cold else ''}"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetRoute:

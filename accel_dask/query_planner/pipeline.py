@@ -289,7 +289,4 @@ def _input_lines(source: PartInput) -> Iterator[str]:
 
 
 def _places(executors: tuple[ExecutorRoute, ...]) -> str:
-    return ", ".join(
-        f"{executor.worker}/{executor.generation}{' (cold)' if executor.is_cold else ''}"
-        for executor in executors
-    )
+    return ", ".join(executor.label for executor in executors)

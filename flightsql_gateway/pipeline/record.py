@@ -219,7 +219,7 @@ class QueryRecord:
             engine=self.fallback.engine if self.fallback else "",
             is_pinned=self.fallback.is_pinned if self.fallback else None,
             datasets=_datasets(plan, executor),
-            executor=_name_of(executor) if executor else "",
+            executor=executor.label if executor else "",
             executors=_executors(plan, parts) if plan and parts else int(executor is not None),
             verdict=str(plan.verdict) if plan else "",
             started_at_ms=self._started_at_ms,
@@ -249,7 +249,7 @@ def _measured(parts: Sequence[Part], measured: Measured) -> dict[str, Any]:
         scanned = None if scanned is None or rows is None else scanned + rows
         receipts.append(
             PartReceipt(
-                executor=_name_of(peer) if peer else "",
+                executor=peer.label if peer else "",
                 rows=part.rows,
                 bytes=part.bytes,
                 ms=part.ms,
@@ -276,11 +276,6 @@ def _measured(parts: Sequence[Part], measured: Measured) -> dict[str, Any]:
 def _parts(plan: QueryPlan) -> list[Part]:
     """Return the parts that the coordinating executor requests from other executors."""
     return [part for source in plan.fragments[0].inputs for part in source.parts]
-
-
-def _name_of(executor: ExecutorRoute) -> str:
-    cold = " (cold)" if executor.is_cold else ""
-    return f"{executor.worker}/{executor.generation}{cold}"
 
 
 def _route(
