@@ -11,7 +11,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.access import holes
-from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.snapshot import Column, select_nothing
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute
@@ -173,10 +173,8 @@ class Relation:
 
     def emptied(self) -> Relation:
         """Return a relation that has the same visible columns and no rows, and reads no dataset."""
-        items = ", ".join(f"CAST(NULL AS {one.type}) AS {quoted(one.name)}" for one in self.columns)
-        nothing = Selection.of_all(
-            concatenated("(", concatenated(f"SELECT {items} WHERE false"), ")"), self.columns
-        )
+        query = concatenated("(", concatenated(select_nothing(self.columns)), ")")
+        nothing = Selection.of_all(query, self.columns)
         return replace(dataset_relation(self.id, self.columns), base=nothing, unmerged=nothing)
 
     def restricted_to(self, grants: Sequence[CompiledGrant]) -> Relation:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Final
 
-from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.snapshot import Column, select_nothing
 from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
@@ -35,7 +35,7 @@ def relation_of(
     if len(shards) == 1 and implied is None and not hides_others:
         return shard_relation(shards[0], route.table)
     if not shards:
-        return f"({_no_rows(columns or route.columns)})"
+        return f"({select_nothing(columns or route.columns)})"
     names, relations = route.derive(_sql_names)
     selected = ", ".join(map(names.__getitem__, map(_NAME, columns or route.columns)))
     select = f"SELECT {selected} FROM "  # noqa: S608 - quoted names
@@ -100,7 +100,7 @@ def scan_relation(
             source = edges.source(shard_relation(shard))
             source += f" WHERE {' OR '.join(map(_inside, buckets))}"
             selects.append(f"SELECT {computed} FROM {source}")  # noqa: S608 - quoted names
-    return f"({' UNION ALL '.join(selects) or _no_rows(columns or scan.route.columns)})"
+    return f"({' UNION ALL '.join(selects) or select_nothing(columns or scan.route.columns)})"
 
 
 def _inside(bucket: EdgeBucket) -> str:
@@ -116,13 +116,6 @@ def _outside(bucket: EdgeBucket) -> str:
     if bucket.is_lower is None:
         return f"({_inside(bucket)}) IS NOT TRUE"
     return "" if bucket.is_lower else f"{quoted(bucket.column)} < {bucket.start}"
-
-
-def _no_rows(columns: Sequence[Column]) -> str:
-    selected = ", ".join(
-        f"CAST(NULL AS {column.type}) AS {quoted(column.name)}" for column in columns
-    )
-    return f"SELECT {selected} WHERE false"
 
 
 def kind_at(executors: Sequence[ExecutorRoute]) -> FragmentKind:

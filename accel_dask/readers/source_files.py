@@ -38,7 +38,7 @@ from accel_dask.model.datasets.parquet_types import (
     conversion,
     part_by_name,
 )
-from accel_dask.model.datasets.snapshot import Column, DataFile, Matching
+from accel_dask.model.datasets.snapshot import Column, DataFile, Matching, select_nothing
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.object_stores.options import is_remote
 from accel_dask.sql.types import FLOATS
@@ -264,7 +264,7 @@ def select_rows(
         for anti_joins, paths in by_deletes.items()
     ]
     named = (Column(name=file_column, type="VARCHAR"),) if file_column else ()
-    return " UNION ALL ".join(selects) or _select_nothing((*task.columns, *named))
+    return " UNION ALL ".join(selects) or select_nothing((*task.columns, *named))
 
 
 def columns_read(task: LoadTask, file: DataFile, footer: Footer) -> frozenset[str]:
@@ -473,11 +473,6 @@ def _is_missing(column: Column, constant: Reading) -> bool:
     """
     text = constant.constant
     return text is None or (column.type in FLOATS and math.isnan(float(text)))
-
-
-def _select_nothing(columns: Sequence[Column]) -> str:
-    nulls = ", ".join(f"CAST(NULL AS {c.type}) AS {quoted(c.name)}" for c in columns)
-    return f"SELECT {nulls} WHERE false"
 
 
 def filtered(task: LoadTask, rows: str) -> str:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from msgspec import UNSET, UnsetType
 
 from accel_dask.model.datasets.descriptions import NO_DESCRIPTIONS, Descriptions
+from accel_dask.model.names import quoted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,6 +71,12 @@ class Column:
     listed only if `type` is not enough to find them in the files: that is, if they have field IDs,
     or have other names in the files.
     """
+
+
+def select_nothing(columns: Iterable[Column]) -> str:
+    """Return a query that has the names and types of `columns`, and no rows."""
+    nulls = ", ".join(f"CAST(NULL AS {one.type}) AS {quoted(one.name)}" for one in columns)
+    return f"SELECT {nulls} WHERE false"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
