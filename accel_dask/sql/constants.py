@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from msgspec import Struct
 from sqlglot import exp
 
-from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
+from accel_dask.sql.functions.table import EXTRACTIONS, FUNCTIONS, TRUNCATIONS, names_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB, LiteralType
 from accel_dask.sql.lexer.rules import WHITESPACE
 from accel_dask.sql.nodes import unparenthesized
@@ -58,11 +58,6 @@ UNITS: Final = {
     "week": (0, 7 * DAY_MICROSECONDS), "month": (1, 0), "quarter": (3, 0), "year": (12, 0),
 }  # fmt: skip
 """The length of each unit, in months and microseconds."""
-_FROM_UNIX_TIME: Final = {
-    "to_timestamp": SECOND, "epoch_ms": 1000, "make_timestamp_ms": 1000, "make_timestamp": 1,
-    "make_timestamptz": 1,
-}  # fmt: skip
-"""The functions that convert one number to a time, each with the microseconds of its unit."""
 ORDERED_FORMATS: Final = {
     "%Y": "year", "%Y%m": "month", "%Y-%m": "month", "%Y/%m": "month", "%Y%m%d": "day",
     "%Y-%m-%d": "day", "%Y/%m/%d": "day", "%Y-%m-%d %H": "hour", "%Y-%m-%d %H:%M": "minute",
@@ -301,8 +296,8 @@ def conversion_of(node: exp.Expr) -> tuple[str, exp.Expr] | None:
 
 
 def unix_conversion_of(node: exp.Expr) -> tuple[int, exp.Expr] | None:
-    """Return the unit and the operand of a call of one of `_FROM_UNIX_TIME`, or else None."""
-    unit = _FROM_UNIX_TIME.get(called(node))
+    """Return the unit and the operand of a call with a `Function.unix_unit`, or else None."""
+    unit = row.unix_unit if (row := FUNCTIONS.get(called(node))) else 0
     return (unit, operands[0]) if unit and len(operands := _operands(node)) == 1 else None
 
 

@@ -21,6 +21,7 @@ from accel_dask.query_planner.prune.bounds import unix_columns, unix_ticks
 from accel_dask.query_planner.rollup.grains import TimeRange
 from accel_dask.query_planner.rollup.periods import typical_era
 from accel_dask.sql.constants import instant
+from accel_dask.sql.functions.table import TO_UNIX_TIME
 from accel_dask.sql.types import BOOLEAN
 
 _MAX_VALUE_BYTES: Final = 16
@@ -120,7 +121,7 @@ def _is_period(node: Expression, unix: Set[str]) -> bool:
 
 def is_epoch(node: Expression) -> bool:
     """Return whether `node` converts a time to a Unix time."""
-    return node.operator in {"epoch", "epoch_ms", "epoch_us"} and node.operands[0].type.is_time
+    return node.operator in TO_UNIX_TIME and node.operands[0].type.is_time
 
 
 def stored_times(routes: Sequence[DatasetRoute]) -> frozenset[int]:

@@ -118,6 +118,8 @@ class Function:
     """Whether the arguments determine the size of the result, so that each call must be checked."""
     returns_rows: bool = False
     """Whether a call can produce several rows, as `unnest` does."""
+    unix_unit: int = 0
+    """If the function converts one number to a time, the microseconds in that number's unit."""
     in_measures: tuple[tuple[Type, ...], ...] = ()
     """The argument types with which a rollup's measures and dimensions may call the function.
 

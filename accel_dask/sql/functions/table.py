@@ -27,6 +27,8 @@ def names_of(*functions: str) -> frozenset[str]:
     return frozenset(name for row in rows for name in (row.name, *row.aliases))
 
 
+TO_UNIX_TIME: Final = names_of("epoch", "epoch_ms", "epoch_us")
+"""The functions that convert a time to a number that does not depend on the time zone."""
 EXTRACTIONS: Final = names_of("date_part", "extract")
 GROUPING_FUNCTIONS: Final = names_of("grouping")
 TRUNCATIONS: Final = names_of("date_trunc")

@@ -26,7 +26,13 @@ from accel_dask.sql.bind.inference import Inference, declared_type
 from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import marker_edits
-from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS, EXTRACTIONS, names_of
+from accel_dask.sql.functions.table import (
+    CLOCK_FUNCTIONS,
+    CLOCK_WORDS,
+    EXTRACTIONS,
+    TO_UNIX_TIME,
+    names_of,
+)
 from accel_dask.sql.nodes import BINARY_COMPARISONS, outermost
 from accel_dask.sql.printers.duckdb import SplicedText, placeholders
 from accel_dask.sql.templates import SqlTemplate
@@ -360,7 +366,7 @@ class _Rewrite(Inference):
         if name in FIELDS or name in {"date", "strftime"}:
             self._wrap(instants[0])
             return True
-        return name in {"epoch", "epoch_ms", "epoch_us"}
+        return name in TO_UNIX_TIME
 
     def _clock(self, node: exp.Expr, name: str) -> Type:
         if name in _NOT_REWRITTEN or name in self._columns or name in self._aliases:
@@ -462,6 +468,6 @@ def hides_a_zone(call: exp.Expr, name: str) -> bool:
     if name in {"strftime", "strptime", "try_strptime"}:
         pattern = call.args.get("format") or (call.expressions or [call])[-1]
         return not pattern.is_string or "z" in folded(pattern.name)
-    if name in {"time_bucket", "date_bin"}:
+    if name == "time_bucket":
         return len(list(call.iter_expressions())) > 2
     return name == "timezone" or name in _NOT_REWRITTEN
