@@ -12,6 +12,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -56,6 +57,18 @@ def is_repeatable(record: QueryRecord) -> bool:
     )
 
 
+@dataclass(slots=True)
+class _Hits:
+    """The cache hits that share one receipt."""
+
+    receipt: Callable[[], Receipt]
+    """The queued function that builds the receipt."""
+    count: int = 0
+    seconds: float = 0.0
+    last_at: float = 0.0
+    """The Unix time of the last hit."""
+
+
 class Shortcut:
     """The encoded response to one request. Thread-safe.
 
@@ -87,24 +100,22 @@ class Shortcut:
         self._principal = record.query.principal
         self._observations = observations
         self._lock = threading.Lock()
-        self._pending: dict[str, tuple[Callable[[], Receipt], int, float, float]] = {}
-        """The hits that have no receipt yet, by leading comment.
-
-        Each value has four parts: the queued function that builds their receipt, the number of
-        hits, their duration in seconds, and the Unix time of the last hit.
-        """
+        self._pending: dict[str, _Hits] = {}
+        """The hits that have no receipt yet, by leading comment."""
 
     def record_hit(self, seconds: float, comment: str) -> None:
         """Count a cache hit that took `seconds`. `comment` is the query's leading SQL comment."""
         self.entry.hits += 1
         with self._lock:
             earlier = self._pending.get(comment)
-            receipt, count, total, _ = earlier or (partial(self._observe, comment), 0, 0.0, 0.0)
-            self._pending[comment] = receipt, count + 1, total + seconds, time.time()
+            hits = self._pending[comment] = earlier or _Hits(partial(self._observe, comment))
+            hits.count += 1
+            hits.seconds += seconds
+            hits.last_at = time.time()
         if earlier:
-            self._observations.repeat(receipt)
+            self._observations.repeat(hits.receipt)
         else:
-            self._observations.add(self._principal, receipt, comment + self._text)
+            self._observations.add(self._principal, hits.receipt, comment + self._text)
 
     def record_own_hit(self, seconds: float, comment: str) -> Receipt:
         """Count a cache hit like `record_hit`, but return a receipt that covers only this hit."""
@@ -116,7 +127,7 @@ class Shortcut:
     def _observe(self, comment: str) -> Receipt:
         with self._lock:
             hits = self._pending.pop(comment)
-        return self._receipt_of(comment, *hits[1:])
+        return self._receipt_of(comment, hits.count, hits.seconds, hits.last_at)
 
     def _receipt_of(self, comment: str, count: int, seconds: float, last_at: float) -> Receipt:
         self._observations.heat.read(self._reads, count)
