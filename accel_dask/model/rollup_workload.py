@@ -283,6 +283,8 @@ class Decision:
     at_ns: int
     rollup: str
     because: str
+    has_failed: bool = False
+    """Whether the rollup was dropped because its build failed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

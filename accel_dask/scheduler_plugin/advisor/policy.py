@@ -91,7 +91,6 @@ _MAX_REBUILDS: Final = 3
 """After this many consecutive earlier changes, rollups store the table's key instead."""
 _MAX_MISSED: Final = 100
 _REJECTION_NS: Final = 6 * 3600 * _SECOND
-_FAILED: Final = "its build failed"
 _MAX_STEPS: Final = 8
 """The maximum number of rollups that are designed in one decision."""
 _MAX_BATCH_MS: Final = 20_000
@@ -286,7 +285,7 @@ class _Choice:
                 if not facts.is_changing:  # A publish needs the memory only temporarily.
                     self._drop(one, "it does not fit in the tenant's memory", rejection)
             elif cause is not None:
-                self._drop(one, _FAILED, self._with_suspects(rejection))
+                self._drop(one, "its build failed", self._with_suspects(rejection), has_failed=True)
             elif not one.is_built and self._now_ns - one.since_ns > _BUILD_TIMEOUT_NS:
                 self._drop(one, "it was not built in time", rejection)
             elif one.fraction > _MAX_BUILT_FRACTION:
@@ -565,20 +564,29 @@ class _Choice:
             parts = [[text] for text in formulas if text not in proven]
         elif parts:
             recent = (d for d in self.ledger.decisions if d.at_ns > self._now_ns - _REJECTION_NS)
-            delay_ns = BUILD_INTERVAL_NS << sum(one.because.endswith(_FAILED) for one in recent)
+            delay_ns = BUILD_INTERVAL_NS << sum(one.has_failed for one in recent)
             rejection = replace(rejection, until_ns=self._now_ns + min(delay_ns, _REJECTION_NS))
         return replace(rejection, suspects=frozenset().union(*parts[: (len(parts) + 1) // 2]))
 
-    def _drop(self, one: Chosen, because: str, rejection: Rejection | None = None) -> None:
+    def _drop(
+        self,
+        one: Chosen,
+        because: str,
+        rejection: Rejection | None = None,
+        *,
+        has_failed: bool = False,
+    ) -> None:
         self.ledger = replace(
             self.ledger,
             chosen=tuple(other for other in self.ledger.chosen if other.rollup != one.rollup),
             rejections=(*self.ledger.rejections, *filter(None, [rejection])),
         )
-        self._record(one.rollup, f"dropped: {because}")
+        self._record(one.rollup, f"dropped: {because}", has_failed=has_failed)
 
-    def _record(self, rollup: Rollup, because: str) -> None:
-        decision = Decision(at_ns=self._now_ns, rollup=rollup.name, because=because)
+    def _record(self, rollup: Rollup, because: str, *, has_failed: bool = False) -> None:
+        decision = Decision(
+            at_ns=self._now_ns, rollup=rollup.name, because=because, has_failed=has_failed
+        )
         decisions = (*self.ledger.decisions, decision)[-_MAX_DECISIONS:]
         self.ledger = replace(self.ledger, decisions=decisions)
 
