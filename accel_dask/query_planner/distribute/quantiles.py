@@ -39,8 +39,8 @@ from accel_dask.sql.tree import Edit, span_of
 
 MAX_ROWS: Final = 2**36
 """The largest group for which the fractions are right. Its doubles would take 512 GiB."""
-_ROUNDING: Final = Fraction(1, 2**51)
-"""A bound on the error of a fraction and of its product with a count, relative to the count."""
+TOLERANCE: Final = Fraction(1, 2**49)
+"""DuckDB can treat a DOUBLE fraction as if it were smaller by up to this much."""
 _INTERPOLATED: Final = 0.5, 0.9999
 """The range of fractions whose rows are selected. Lower ones gain little over a sort."""
 _MAX_SEQUENCES: Final = 6
@@ -101,12 +101,10 @@ def _call(call: exp.Expr, found: Percentile, text: SplicedText, scope: SelectSco
     order = f"({text.cut(*value)}){' DESC' if found.is_descending else ''}"
     rows = f" WITHIN GROUP (ORDER BY {order}){text.cut(function[1], whole[1])}"
     if found.row is None:
-        exact = [*map(Fraction, found.fractions)]
-        fractions = [*map(float if found.is_continuous else _discrete, exact)]
-        # DuckDB ignores DESC if all fractions are 0, so the result would depend on the other calls.
-        if None in fractions or (found.is_descending and not any(exact)):
-            return None
-        return _Call(found, span, written, rows, (*(one or 0.0 for one in fractions),))
+        convert = float if found.is_continuous else _discrete
+        fractions = [x for one in found.fractions if (x := convert(Fraction(one))) is not None]
+        is_complete = len(fractions) == len(found.fractions)
+        return _Call(found, span, written, rows, (*fractions,)) if is_complete else None
     row = interpolated_row(found.row)
     if row is None or not _INTERPOLATED[0] <= row.fraction <= _INTERPOLATED[1]:
         return None
@@ -115,14 +113,14 @@ def _call(call: exp.Expr, found: Percentile, text: SplicedText, scope: SelectSco
             counted, found.value, scope
         ) and _filter_of(row.count_call, scope) == _filter_of(call, scope):
             position, count = f"({text.cut(start, end)})", text.cut(first, last)
-            fractions, offset = _sequence(row.fraction, position, count, is_upper=row.is_upper)
-            return _Call(found, span, written, rows, fractions, offset)
+            sequence, offset = _sequence(row.fraction, position, count, is_upper=row.is_upper)
+            return _Call(found, span, written, rows, sequence, offset)
     return None
 
 
 def _discrete(fraction: Fraction) -> float | None:
     """Return a double that selects the row `ceil(fraction * n)` for every n, if there is one."""
-    if fraction - 2 * _ROUNDING < (fraction - _ROUNDING).limit_denominator(MAX_ROWS) < fraction:
+    if fraction - TOLERANCE < (fraction - TOLERANCE / 2).limit_denominator(MAX_ROWS) < fraction:
         return None  # For some n, the product is barely above an integer.
     nearest = float(fraction)
     return math.nextafter(nearest, 0) if nearest > fraction else nearest

@@ -12,7 +12,7 @@ import pytest
 from cut_site import Site, cut_site
 from planning_gateway import planning_gateway
 
-from accel_dask.query_planner.distribute.quantiles import MAX_ROWS
+from accel_dask.query_planner.distribute.quantiles import MAX_ROWS, TOLERANCE
 
 ROWS = 24_000
 EVENTS = f"""
@@ -77,9 +77,16 @@ def test_groups_of_any_size_get_their_row(site: Site, fraction: float, rounding:
     items = f"n, {position(fraction, rounding, 'n')}, CAST('[{listed}]' AS DOUBLE[])[{index}]"
     found = site.oracle.execute(f"SELECT {items} FROM unnest($1::BIGINT[]) AS sizes(n)", [sizes])
     for n, wanted, chosen in found.fetchall():
-        # A build of DuckDB may or may not round the product.
-        for product in (n * chosen, n * Fraction(chosen)):
-            assert max(1, n - math.floor(float(n - product))) == wanted, n
+        for error in (-TOLERANCE, TOLERANCE / 16):
+            assert max(1, math.ceil(n * (Fraction(chosen) + error))) == wanted, n
+
+
+@pytest.mark.parametrize(("n", "wanted"), [(10, 5), (100, 7), (100, 55), (10**6, 10), (999, 998)])
+def test_duckdb_rounds_a_fraction_within_the_tolerance(site: Site, n: int, wanted: int) -> None:
+    exact = Fraction(wanted, n)
+    fractions = [float(exact), float(exact + TOLERANCE * 7 / 8)]
+    sql = f"SELECT quantile_disc(x, '{fractions}'::DOUBLE[]) FROM range(1, {n + 1}) r(x)"
+    assert site.oracle.sql(sql).fetchall() == [([wanted, wanted + 1],)]
 
 
 @pytest.mark.parametrize(
@@ -102,6 +109,7 @@ def test_combined_percentiles_keep_their_values_and_types(site: Site, kind: str)
         f"percentile_disc(0.55) WITHIN GROUP (ORDER BY {value} DESC)",
         f"percentile_disc([0, 0.14]) WITHIN GROUP (ORDER BY {value} DESC)",
         f"percentile_cont(0.1) WITHIN GROUP (ORDER BY {value} DESC)",
+        f"percentile_cont(0) WITHIN GROUP (ORDER BY {value} DESC)",
         f"percentile_cont(1) WITHIN GROUP (ORDER BY {value} DESC)",
     ]
     listed = ", ".join(f"{item} AS c{n}" for n, item in enumerate(items))
@@ -156,10 +164,6 @@ def test_percentiles_are_combined_in_any_clause(site: Site, sql: str) -> None:
         "median(x) AS a, quantile_cont(DISTINCT x, 0.9) AS b",
         "median(y) OVER (PARTITION BY k) AS a, quantile_cont(y, 0.9) OVER (PARTITION BY k) AS b",
         "quantile_disc(x, 0.9) AS a, quantile_disc(x, 0.12345678912345) AS b",
-        (
-            "percentile_cont(0) WITHIN GROUP (ORDER BY y DESC) AS a, "
-            "percentile_cont(0.5) WITHIN GROUP (ORDER BY y DESC) AS b"
-        ),
     ],
 )
 def test_other_percentiles_are_unchanged(site: Site, items: str) -> None:
