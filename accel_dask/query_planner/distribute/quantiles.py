@@ -9,7 +9,8 @@ such a row depends on n, and DuckDB requires a constant. However, that fraction 
 percentile's own by less than 2/n, and only its order of magnitude matters. A geometric sequence of
 about 50 fractions therefore selects the row for any n, and a logarithm tells which one does.
 
-The rewrite applies to statements that a single executor runs. It does not change any result.
+The rewrite applies to statements that a single executor runs. It changes no result, except that
+it can choose the other of the equal values 0.0 and -0.0.
 """
 
 from __future__ import annotations
@@ -102,7 +103,7 @@ def _call(call: exp.Expr, found: Percentile, text: SplicedText, scope: SelectSco
     rows = f" WITHIN GROUP (ORDER BY {order}){text.cut(function[1], whole[1])}"
     if found.row is None:
         convert = float if found.is_continuous else _discrete
-        fractions = [x for one in found.fractions if (x := convert(Fraction(one))) is not None]
+        fractions = [x for one in found.fractions if (x := convert(one)) is not None]
         is_complete = len(fractions) == len(found.fractions)
         return _Call(found, span, written, rows, (*fractions,)) if is_complete else None
     row = interpolated_row(found.row)
@@ -118,8 +119,9 @@ def _call(call: exp.Expr, found: Percentile, text: SplicedText, scope: SelectSco
     return None
 
 
-def _discrete(fraction: Fraction) -> float | None:
+def _discrete(digits: str) -> float | None:
     """Return a double that selects the row `ceil(fraction * n)` for every n, if there is one."""
+    fraction = Fraction(digits)
     if fraction - TOLERANCE < (fraction - TOLERANCE / 2).limit_denominator(MAX_ROWS) < fraction:
         return None  # For some n, the product is barely above an integer.
     nearest = float(fraction)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 import re
+import time
 from collections.abc import Iterator
 from fractions import Fraction
 
@@ -182,6 +183,14 @@ def test_repeated_row_is_selected_once(site: Site) -> None:
 def test_parameters_stay_in_their_places(site: Site) -> None:
     sql = "SELECT median(y + ?) AS a, quantile_cont(y + ?, 0.9) AS b FROM events"
     assert not site.differs(sql, (1, 2))
+
+
+def test_exponent_of_a_fraction_is_not_expanded(site: Site) -> None:
+    sql = "SELECT median(y) AS a, quantile_cont(y, 1e-20000000) AS b FROM events"
+    start = time.thread_time()
+    site.physical(sql)
+    assert time.thread_time() - start < 2
+    assert lists(site, sql) == 1
 
 
 def test_translated_percentiles_share_one_aggregate() -> None:
