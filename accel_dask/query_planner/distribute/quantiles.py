@@ -73,6 +73,8 @@ def quantile_edits(text: SplicedText, names: Names) -> Iterator[Edit]:
     count = sum([len(calls.get(name, ())) for name in _PERCENTILES])
     if not 0 < count <= _MAX_CALLS or not RANDOM_FUNCTIONS.isdisjoint(calls):
         return
+    if text.parsed.find_all(exp.Columns):  # DuckDB rejects a subscript beside `*COLUMNS(...)`.
+        return
     for select in text.parsed.find_all(exp.Select):
         scope, groups = SelectScope(select, names), defaultdict[Hashable, list[_Call | None]](list)
         for part in (*select.expressions, *clauses_of(select, "having", "qualify", "order")):

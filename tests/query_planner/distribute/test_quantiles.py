@@ -193,6 +193,11 @@ def test_exponent_of_a_fraction_is_not_expanded(site: Site) -> None:
     assert lists(site, sql) == 1
 
 
+def test_percentiles_beside_unpacked_columns_are_unchanged(site: Site) -> None:
+    items = "median(y) + greatest(*COLUMNS('^g$')) AS a, quantile_cont(y, 0.9) AS b"
+    assert lists(site, f"SELECT {items} FROM events GROUP BY g") == 0
+
+
 def test_translated_percentiles_share_one_aggregate() -> None:
     p50, p95, p99 = (f"percentile_cont(0.{n}) WITHIN GROUP (ORDER BY price)" for n in (5, 95, 99))
     listed = "percentile_cont(ARRAY[0.5, 0.9]) WITHIN GROUP (ORDER BY price)"
