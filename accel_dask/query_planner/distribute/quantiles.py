@@ -47,7 +47,9 @@ _INTERPOLATED: Final = 0.5, 0.9999
 _MAX_SEQUENCES: Final = 6
 """Sorting is as fast as selecting more rows than these, which belong to three percentiles."""
 _MAX_CALLS: Final = 64
-"""Each call repeats the whole list, so this limits the length of the SQL."""
+"""Each call repeats the whole list, so the work grows with the square of their number."""
+_MAX_LENGTH: Final = 256 * 1024
+"""The limit on the rewritten SQL. It leaves half of an executor's limit for the names of shards."""
 _PERCENTILES: Final = names_of(
     "list", "median", "percentile_cont", "percentile_disc", "quantile_cont", "quantile_disc"
 )
@@ -67,29 +69,32 @@ class _Call(NamedTuple):
     """For a row of a sorted list, SQL that is added to the position of the first fraction."""
 
 
-def quantile_edits(text: SplicedText, names: Names) -> Iterator[Edit]:
-    """Yield edits that combine the percentiles of each value."""
-    calls = text.parsed.calls
-    count = sum([len(calls.get(name, ())) for name in _PERCENTILES])
-    if not 0 < count <= _MAX_CALLS or not RANDOM_FUNCTIONS.isdisjoint(calls):
-        return
-    if text.parsed.find_all(exp.Columns):  # DuckDB rejects a subscript beside `*COLUMNS(...)`.
-        return
-    for select in text.parsed.find_all(exp.Select):
-        scope, groups = SelectScope(select, names), defaultdict[Hashable, list[_Call | None]](list)
-        for part in (*select.expressions, *clauses_of(select, "having", "qualify", "order")):
-            for call in calls_in(part):
-                found = percentile_of(call, names.type_of)
-                if found and found.accepts(names.type_of(found.value)):
-                    key = identity(found.value, scope), found.is_continuous, found.is_descending
-                    groups[key, _filter_of(call, scope)].append(_call(call, found, text, scope))
-        edits = list[Edit]()
-        for group in groups.values():
-            # With DISTINCT, ORDER BY must repeat an item exactly, so all calls change or none does.
-            if len(own := [*filter(None, group)]) == len(group):
-                edits += _combined(own)
-        yield from edits
-        yield from without_repetitions(select, edits, text, names.type_of)
+def quantile_edits(text: SplicedText, names: Names) -> list[Edit]:
+    """Return edits that combine the percentiles of each value."""
+    parsed = text.parsed
+    count = sum([len(parsed.calls.get(name, ())) for name in _PERCENTILES])
+    if not 0 < count <= _MAX_CALLS or not RANDOM_FUNCTIONS.isdisjoint(parsed.calls):
+        return []
+    if parsed.find_all(exp.Columns):  # DuckDB rejects a subscript beside `*COLUMNS(...)`.
+        return []
+    edits = [edit for one in parsed.find_all(exp.Select) for edit in _edits_of(one, text, names)]
+    return edits if edits and len(text.all(edits)) <= _MAX_LENGTH else []
+
+
+def _edits_of(select: exp.Select, text: SplicedText, names: Names) -> list[Edit]:
+    scope, groups = SelectScope(select, names), defaultdict[Hashable, list[_Call | None]](list)
+    for part in (*select.expressions, *clauses_of(select, "having", "qualify", "order")):
+        for call in calls_in(part):
+            found = percentile_of(call, names.type_of)
+            if found and found.accepts(names.type_of(found.value)):
+                key = identity(found.value, scope), found.is_continuous, found.is_descending
+                groups[key, _filter_of(call, scope)].append(_call(call, found, text, scope))
+    edits = list[Edit]()
+    for group in groups.values():
+        # With DISTINCT, ORDER BY must repeat an item exactly, so all calls change or none does.
+        if len(own := [*filter(None, group)]) == len(group):
+            edits += _combined(own)
+    return [*edits, *without_repetitions(select, edits, text, names.type_of)]
 
 
 def _filter_of(call: exp.Expr, scope: SelectScope) -> Hashable:

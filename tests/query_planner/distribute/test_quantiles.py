@@ -13,6 +13,7 @@ import pytest
 from cut_site import Site, cut_site
 from planning_gateway import planning_gateway
 
+from accel_dask.executor.engine.statement import MAX_TEXT
 from accel_dask.query_planner.distribute.quantiles import MAX_ROWS, TOLERANCE
 
 ROWS = 24_000
@@ -196,6 +197,12 @@ def test_exponent_of_a_fraction_is_not_expanded(site: Site) -> None:
 def test_percentiles_beside_unpacked_columns_are_unchanged(site: Site) -> None:
     items = "median(y) + greatest(*COLUMNS('^g$')) AS a, quantile_cont(y, 0.9) AS b"
     assert lists(site, f"SELECT {items} FROM events GROUP BY g") == 0
+
+
+def test_lists_of_fractions_stay_within_the_text_limit_of_an_executor(site: Site) -> None:
+    fractions = ([(100 * call + 3 * n + 1) / 10_000 for n in range(20)] for call in range(64))
+    items = (f"quantile_disc(y, {listed}) AS c{n}" for n, listed in enumerate(fractions))
+    assert len(site.physical(f"SELECT {', '.join(items)} FROM events")) <= MAX_TEXT
 
 
 def test_translated_percentiles_share_one_aggregate() -> None:
