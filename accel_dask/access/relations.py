@@ -282,6 +282,7 @@ class Relation:
 
 def _may_read_clock(sql: str) -> bool:
     """Return whether `sql` names a function that reads the clock, other than as a quoted column."""
+    sql = holes.filled(sql, holes.CLAIM, lambda _: "NULL")  # The name of such a hole is not SQL.
     return any(
         folded(token.name) in CLOCK_FUNCTIONS | CLOCK_WORDS
         and (token.kind == "word" or following.text == "(")

@@ -18,6 +18,7 @@ from executor_builders import TENANT
 from accel_dask.model.access.roles import Grant, Mask
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.rollup import parse_rollup
+from accel_dask.model.names import quoted_text
 from flightsql_gateway.pipeline.sharing.pages import GAP_SECONDS, Member, Pages, ScanRun
 
 Show = Callable[[str, str, Sequence[str]], list[bool]]
@@ -111,11 +112,13 @@ def test_tile_is_not_predicted_after_its_view_has_changed(site: AccessSite, show
     assert all(show(user, "shown", ITEMS))
 
 
+@pytest.mark.parametrize("claim", ["team", 'a"b'])
 def test_tile_is_not_predicted_with_the_earlier_time_of_a_mask(
-    site: AccessSite, show: Show, monkeypatch: pytest.MonkeyPatch
+    site: AccessSite, show: Show, monkeypatch: pytest.MonkeyPatch, claim: str
 ) -> None:
-    mask = Mask(column="code", expression="CASE WHEN current_date < '2999-01-01' THEN code END")
-    user = site.grantee(Grant(table="cards", masks=(mask,)))
+    is_shown = f"code <> claim({quoted_text(claim)}) AND current_date < '2999-01-01'"
+    mask = Mask(column="code", expression=f"CASE WHEN {is_shown} THEN code END")
+    user = site.grantee(Grant(table="cards", masks=(mask,)), **{claim: "red"})
     show(user, "cards WHERE fare = 1", [*ITEMS, CAST])
     later = dt.datetime(3000, 1, 1)  # noqa: DTZ001
     monkeypatch.setattr(site.app.pipeline.translation, "now", lambda: later)
