@@ -83,23 +83,27 @@ def seen_by(
 
     Epochs are pinned by `pins` and by the query's transaction. In the returned table, each pinned
     epoch replaces the dataset's serving epoch. The function also returns the epoch that `pins`
-    selects for each dataset.
+    selects for each dataset, unless the transaction has pinned the same epoch.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.
     """
     if not pins:
         return table.at(transaction.epochs) if transaction else table, {}
-    wanted = _wanted(table, tenant, pins)
+    held = transaction.epochs if transaction else {}
+    wanted = _wanted(table, tenant, pins, held)
     named = {key: epoch for key, epoch in wanted.items() if not isinstance(epoch, str)}
-    return table.at((transaction.epochs if transaction else {}) | named), wanted
+    return table.at(held | named), wanted
 
 
-def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
-    """Return the epoch that `pins` selects for each dataset.
+def _wanted(
+    table: RoutingTable, tenant: TenantId, pins: Pins, held: Mapping[DatasetId, EpochNumber]
+) -> Wanted:
+    """Return the epoch that `pins` selects for each dataset, if it differs from that in `held`.
 
     If a pinned dataset belongs to an epoch set, the other datasets of the set are pinned too. They
-    are pinned to the epochs that were served at the same time.
+    are pinned to the epochs that were served at the same time. There can be several such epochs, so
+    a pin of an epoch that the transaction holds selects the transaction's other epochs.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.
@@ -113,7 +117,9 @@ def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
         if key is None:
             continue
         routes = (*table.retained(key), serving[key])
-        route = next((one for one in routes if one.has_rows_of(number)), None)
+        own = table.retiring.get((key, held[key]), serving[key]) if key in held else None
+        is_held = own is not None and own.has_rows_of(held[key]) and own.has_rows_of(number)
+        route = own if is_held else next((one for one in routes if one.has_rows_of(number)), None)
         found = route.epoch if route else _unavailable_message(routes, number)
         if named.setdefault(key, found) != found:
             raise InvalidQuery(f"Dataset {key} is pinned to two epochs. Specify only one.")
@@ -126,13 +132,14 @@ def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
                 "longer in memory."
             )
             epoch = companion.epoch if companion else message
+            epoch = held.get(other, epoch) if is_held else epoch
             if implied.setdefault(other, epoch) != epoch:
                 implied[other] = (
                     f"Cannot determine which epoch of {other} to read, because the pinned "
                     "epochs were served with different epochs of that dataset. Pin that "
                     "dataset too."
                 )
-    return implied | named
+    return {key: epoch for key, epoch in (implied | named).items() if epoch != held.get(key)}
 
 
 def _unavailable_message(routes: tuple[DatasetRoute, ...], number: int) -> str:

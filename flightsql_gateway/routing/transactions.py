@@ -76,7 +76,9 @@ class Transaction:
         read = {
             used.dataset_id: used.epoch for used in plan.datasets if used.dataset_id not in apart
         }
-        others = {other for dataset in read for other in planned_on.set_of(dataset)}
+        others = {
+            other for dataset in read for other in planned_on.set_of(dataset) if other not in apart
+        }
         read = {key: planned_on.datasets[key].epoch for key in others - self.epochs.keys()} | read
         # The lock ensures that the pin is visible to `held` before the gateway reports to the
         # master that it has switched to a newer epoch.

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import httpx
@@ -23,8 +24,9 @@ from web_tokens import Signer
 
 from accel_dask.client import Session, connect
 from accel_dask.errors import InvalidRequest, TextLimit, UnknownTable
-from accel_dask.metastore.records import put_record
+from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.access.roles import Grant, SqlView
+from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.serving.ticket import Ticket
@@ -32,6 +34,7 @@ from accel_dask.model.tenant import Quota, Tenant
 from accel_dask.wire.batches import MAX_TICKET_BYTES
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.batch import MAX_WORKERS
+from flightsql_gateway.pipeline.requests.options import EPOCHS
 
 __all__ = ["client", "world"]
 
@@ -54,7 +57,9 @@ Send = Callable[..., AbstractContextManager[Iterator[Line]]]
 
 
 @contextmanager
-def over_http(world: World, user: str = "acme", /, **statements: str) -> Iterator[Iterator[Line]]:
+def over_http(
+    world: World, user: str = "acme", epochs: str = "", /, **statements: str
+) -> Iterator[Iterator[Line]]:
     def line_of(line: Any) -> Line:
         if error := line.get("error"):
             return Line(line["id"], error["code"], error["query_id"])
@@ -63,7 +68,7 @@ def over_http(world: World, user: str = "acme", /, **statements: str) -> Iterato
     body = {"statements": {name: {"sql": sql} for name, sql in statements.items()}}
     with (
         client_of(world.url, f"secret-of-{user}") as http,
-        http.stream("POST", PATH, json=body) as response,
+        http.stream("POST", PATH, json=body, headers={EPOCHS: epochs}) as response,
     ):
         assert response.status_code == 200, response.read()
         yield map(line_of, map(json.loads, response.iter_lines()))
@@ -117,8 +122,9 @@ def load(world: World) -> tuple[int, int]:
     return world.app.pipeline.admission.load(ACME)
 
 
-def put(world: World, record: Any) -> None:
-    put_record(world.store, record)
+def put(world: World, *records: Any) -> None:
+    for record in records:
+        put_record(world.store, record)
     world.wait_applied()
 
 
@@ -210,6 +216,25 @@ def test_publish_in_the_middle_never_mixes_epochs(user: str, is_retained: bool) 
         assert not world.app.pipeline.transactions.held()
         with over_http(world, user, **later) as lines:
             assert outcomes(lines) == {"dataset": [[2]], "view": [[2]], "constant": [[7]]}
+
+
+@pytest.mark.parametrize("is_retained", [True, False])
+@pytest.mark.parametrize("epochs", ["flights@1", "carriers@1"])
+def test_header_that_names_a_current_epoch_changes_nothing(epochs: str, is_retained: bool) -> None:
+    with http_world(ONE_SLOT) as world, blocking_slow(world) as (blocked, resume):
+        members = [replace(one, epoch_set="all") for one in read_view(world.store).records(Dataset)]
+        put(world, *members)
+        slow = "SELECT max(version) AS slow FROM flights"
+        with over_http(world, "acme", epochs, first=slow, second=VERSION) as lines:
+            wait_until(lambda: blocked)
+            world.serve("acme", {"flights": (2, [flights(2)])}, worker="w2")
+            put(world, *members)  # `serve` has declared the dataset again.
+            if is_retained:
+                world.retire("acme", "flights", 1)
+                world.wait_applied()
+            resume.set()
+            old = [[1]] if is_retained else "EPOCH_RETIRED"
+            assert outcomes(lines) == {"first": [[1]], "second": old}
 
 
 def test_cached_result_of_a_newer_epoch_is_not_used() -> None:
