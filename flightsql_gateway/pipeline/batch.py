@@ -302,6 +302,8 @@ class Batch:
                 with self._lock:
                     self._pending.append(tile)
                 return None
+            with self._lock:
+                self._started_at = time.monotonic()
         with pipeline.run(query, self._is_cancelled, slot, tile.planned) as result:
             try:
                 self._check_definitions(result.record.query)

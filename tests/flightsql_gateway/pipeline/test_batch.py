@@ -298,6 +298,21 @@ def test_cached_results_come_first_and_a_slow_statement_delays_no_other(
         assert outcomes(lines) == {"slow": [[100]]}
 
 
+@pytest.mark.parametrize(
+    "slow", [f"EXPLAIN ANALYZE {SLOW}", "SELECT sum(i) AS slow FROM range(9) t(i)"]
+)
+def test_slow_statement_that_is_not_planned_ahead_delays_no_other(slow: str) -> None:
+    with (
+        http_world(Quota(deadline_ms=LONG_MS)) as world,
+        blocking_slow(world) as (blocked, resume),
+        over_http(world, slow=slow, new=COUNT) as lines,
+    ):
+        wait_until(lambda: blocked and len(world.executors[0].tickets) == 2, PROMPT_SECONDS)
+        assert next(lines).name == "new"
+        resume.set()
+        assert next(lines).name == "slow"
+
+
 def test_order_does_not_show_a_restricted_user_what_is_cached() -> None:
     with http_world(ONE_SLOT) as world:
         add_user(world, "ann", Grant(table="flights", where="id < 50"))
