@@ -10,14 +10,7 @@ from typing import Final
 
 import msgspec
 
-from accel_dask.errors import (
-    EpochRetired,
-    LimitExceeded,
-    PermissionDenied,
-    QueryCancelled,
-    QueryError,
-    UnsupportedQuery,
-)
+from accel_dask.errors import EpochRetired, QueryCancelled, UnsupportedQuery
 from accel_dask.model.principal import Principal
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.batch import tile_query
@@ -102,13 +95,12 @@ class Evaluation:
         # The query's ID belongs to one subscriber, but all subscribers receive the error.
         problem = msgspec.structs.replace(problem_of(error), query_id="")
         is_overtaken = isinstance(error, EpochRetired)
+        # Even an invalid statement can recover without a publish, because it can read the clock.
         failures, seconds = 0, self.parts.settings.subscription_refresh_seconds
         if problem.retryable or is_overtaken:
             failures = 1 + (self.previous.failures if self.previous else 0)
             backoff = _FIRST_RETRY_SECONDS * 2 ** min(failures - 1, 16)
             seconds = min(max(backoff, problem.retry_after_ms / 1000), _LAST_RETRY_SECONDS)
-        elif isinstance(error, QueryError | PermissionDenied):
-            seconds = seconds if isinstance(error, LimitExceeded) else math.inf
         # The message of a transient error can differ in each attempt.
         identity = problem.code if failures else f"{problem.code} {problem.detail}"
         return Outcome(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import json
 import socket
 import threading
@@ -16,7 +17,7 @@ import pyarrow as pa
 import pytest
 from gateway_world import World, flights
 from http_world import client_of, http_world
-from waiting import wait_until
+from waiting import PROMPT_SECONDS, wait_until
 from web_tokens import Signer
 
 from accel_dask.errors import ExecutorUnavailable, StoreUnavailable
@@ -325,6 +326,18 @@ def test_volatile_tile_runs_on_a_timer_and_idle_stream_has_heartbeats() -> None:
         with subscribed(world, count=COUNT) as stream:
             stream.update()
             assert ":" in stream.lines
+
+
+def test_tile_that_fails_only_at_some_times_recovers() -> None:
+    times = [dt.datetime(2030, 1, 20)]  # noqa: DTZ001
+    sql = "SELECT CAST(max(id) * 10 AS TINYINT) AS n FROM flights WHERE id < day(current_date)"
+    with http_world(subscription_refresh_seconds=0.05) as world:
+        world.app.pipeline.translation.now = lambda: times[-1]
+        with subscribed(world, t=sql) as stream:
+            assert stream.tiles() == {"t": "INVALID_QUERY"}
+            times.append(times[0].replace(month=2, day=2))
+            wait_until(lambda: counts(world).updates == 2, PROMPT_SECONDS)
+            assert stream.tiles() == {"t": [[10]]}
 
 
 def test_resuming_elsewhere_sends_nothing_that_the_client_has(world: World) -> None:
