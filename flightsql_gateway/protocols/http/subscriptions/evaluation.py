@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -29,6 +30,14 @@ from flightsql_gateway.routing.transactions import Transaction
 
 _FIRST_RETRY_SECONDS: Final = 0.05
 _LAST_RETRY_SECONDS: Final = 10.0
+
+
+class UpdateTime(NamedTuple):
+    """The time at which an update began. Its tiles share it, so they also expire together."""
+
+    now: dt.datetime
+    """The value of `now()`, in UTC."""
+    monotonic: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +80,7 @@ class Evaluation:
     principal: Principal
     options: Options
     snapshot: Snapshot
+    at: UpdateTime
     transaction: Transaction
     previous: Outcome | None
     is_cancelled: Callable[[], bool]
@@ -132,7 +142,7 @@ class Evaluation:
                     "A tile cannot read the catalog or a system table. Send this query to "
                     "/v1/query instead."
                 )
-        return query
+        return msgspec.structs.replace(query, now=self.at.now)
 
     def _outcome(self, result: QueryResult) -> Outcome:
         parts, snapshot, plan, previous = self.parts, self.snapshot, result.plan, self.previous
@@ -157,7 +167,7 @@ class Evaluation:
             content=content,
             definitions=snapshot.definitions,
             reads={used.dataset_id: snapshot.versions[used.dataset_id] for used in plan.datasets},
-            expires_at=time.monotonic() + seconds,
+            expires_at=self.at.monotonic + seconds,
             datasets=provenance_of(result.record, parts.routing.view).datasets,
             result_version=parts.pipeline.version_of(result),
             receipt=result.record.receipt(),

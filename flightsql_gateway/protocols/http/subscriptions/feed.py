@@ -21,7 +21,11 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.protocols.base import GatewayParts
-from flightsql_gateway.protocols.http.subscriptions.evaluation import Evaluation, Outcome
+from flightsql_gateway.protocols.http.subscriptions.evaluation import (
+    Evaluation,
+    Outcome,
+    UpdateTime,
+)
 from flightsql_gateway.protocols.http.subscriptions.snapshots import Snapshot
 
 T = TypeVar("T")
@@ -189,18 +193,21 @@ class Feed:
 
     # Evaluation
 
-    def outcome(self, tile: Tile, rights: Principal) -> Outcome | asyncio.Task[Outcome]:
+    def outcome(
+        self, tile: Tile, rights: Principal, at: UpdateTime
+    ) -> Outcome | asyncio.Task[Outcome]:
         """Return the tile's outcome at the current snapshot, or the task that computes it."""
         snapshot, running = self._snapshot, tile.running
         user = self._slots.waiting.get(tile)
         if user is not None and self._backlog(rights) + 1 < self._slots.demand_of(user):
             self._join(tile, rights)
         if running is None:
-            if tile.outcome is not None and tile.outcome.is_valid_at(snapshot, time.monotonic()):
+            if tile.outcome is not None and tile.outcome.is_valid_at(snapshot, at.monotonic):
                 return tile.outcome
         elif running[0] is snapshot:
             return running[1]
-        task = self._start(self._update(tile, rights, snapshot, running[1] if running else None))
+        earlier = running[1] if running else None
+        task = self._start(self._update(tile, rights, snapshot, at, earlier))
         tile.running = snapshot, task
         return task
 
@@ -209,6 +216,7 @@ class Feed:
         tile: Tile,
         rights: Principal,
         snapshot: Snapshot,
+        at: UpdateTime,
         earlier: asyncio.Task[Outcome] | None,
     ) -> Outcome:
         try:
@@ -222,7 +230,7 @@ class Feed:
                     async with self._slot(tile, rights) as principal:
                         evaluation = Evaluation(
                             parts=self._parts, statement=tile.definition.json, principal=principal,
-                            options=tile.options, snapshot=snapshot, transaction=transaction,
+                            options=tile.options, snapshot=snapshot, at=at, transaction=transaction,
                             previous=outcome, is_cancelled=lambda: not tile.subscribers,
                         )  # fmt: skip
                         outcome = tile.outcome = await self._evaluate(tile, evaluation)

@@ -21,7 +21,7 @@ from flightsql_gateway.pipeline.requests.options import EPOCHS, SHARD, Options
 from flightsql_gateway.protocols.http.calls import HttpCall, decoded
 from flightsql_gateway.protocols.http.messages import DatasetVersion, Statement
 from flightsql_gateway.protocols.http.problems import problem_of
-from flightsql_gateway.protocols.http.subscriptions.evaluation import Outcome
+from flightsql_gateway.protocols.http.subscriptions.evaluation import Outcome, UpdateTime
 from flightsql_gateway.protocols.http.subscriptions.feed import Definition, Feed, Tile, rights_of
 from flightsql_gateway.protocols.http.subscriptions.hub import Delivery, Hub, Reading
 from flightsql_gateway.protocols.http.subscriptions.messages import SubscriptionRequest
@@ -202,7 +202,8 @@ class Subscriber:
             )
         # Nothing is awaited between `snapshot` and here, so all tiles use the same snapshot.
         idle = {name for name, tile in self._tiles.items() if tile.running is None}
-        found = {name: feed.outcome(tile, rights) for name, tile in self._tiles.items()}
+        at = UpdateTime(self._call.parts.pipeline.translation.now(), time.monotonic())
+        found = {name: feed.outcome(tile, rights, at) for name, tile in self._tiles.items()}
         if tasks := {one for one in found.values() if not isinstance(one, Outcome)}:
             await self._wait(tasks)
             await self._call.connection.drained()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import itertools
 import json
 import socket
 import threading
@@ -326,6 +327,17 @@ def test_volatile_tile_runs_on_a_timer_and_idle_stream_has_heartbeats() -> None:
         with subscribed(world, count=COUNT) as stream:
             stream.update()
             assert ":" in stream.lines
+
+
+def test_tiles_of_one_update_read_the_same_time_and_expire_together() -> None:
+    start, days = dt.datetime(2030, 1, 1), itertools.count()  # noqa: DTZ001
+    tiles = {f"t{n}": f"SELECT max(current_date) AS d{n} FROM flights" for n in range(6)}
+    with http_world(subscription_refresh_seconds=0.05) as world:
+        world.app.pipeline.translation.now = lambda: start + dt.timedelta(next(days))
+        with subscribed(world, **tiles) as stream:
+            for _ in range(3):
+                update = stream.tiles()
+                assert update == dict.fromkeys(tiles, update["t0"])
 
 
 def test_tile_that_fails_only_at_some_times_recovers() -> None:
