@@ -30,6 +30,8 @@ from dashboard_load.servers import Accel, Server
 from dashboard_load.workload import Page
 
 MAX_SPREAD: Final = 0.15
+_ROUND_SECONDS: Final = 30
+"""On a shared machine, the rates of shorter rounds differ by more than `MAX_SPREAD`."""
 _WARM_UP_STEP_SECONDS: Final = 2
 _TURN_SECONDS: Final = 1
 """A turn ends with the first slice of a batch that ends after this time."""
@@ -150,7 +152,7 @@ def compare(
 ) -> Iterator[Measurement]:
     """Measure each server's rate, check a sample of its results, and update the chart."""
     for _ in range(options.rounds):
-        turns = [client.turns(load, options.seconds or 8) for client in clients]
+        turns = [client.turns(load, options.seconds or _ROUND_SECONDS) for client in clients]
         while turns := [one for one in turns if next(one, False)]:
             pass
     for client in clients:
