@@ -15,6 +15,7 @@ from accel_dask.access.relations import (
     SOURCE_ALIAS,
     CompiledGrant,
     Relation,
+    may_read_clock,
     names_of,
     parse_definition,
     value_keywords,
@@ -65,6 +66,7 @@ def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGran
         columns[name] = expressions[-1].mask()
     policy = _Expression(grant.where, "BOOLEAN", table, lookup) if grant.where is not None else None
     conditions = tuple(policy.conjuncts()) if policy else ()
+    has_timed_mask = any(one.may_read_clock for one in expressions)
     expressions += [policy] if policy else []
     return CompiledGrant(
         conditions=conditions,
@@ -75,6 +77,8 @@ def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGran
         keywords=frozenset[str]().union(*(one.keywords for one in expressions)),
         lists_labels=any(one.lists_labels for one in expressions),
         allows_guard=policy is None or policy.allows_guard(),
+        has_timed_mask=has_timed_mask,
+        has_timed_policy=policy is not None and policy.may_read_clock,
     )
 
 
@@ -123,6 +127,7 @@ class _Expression:
         )
         casts = enum_casts(self._names)
         self.keywords, self.lists_labels = value_keywords(parsed), bool(casts.types)
+        self.may_read_clock = may_read_clock(parsed)
         operands = casts.added_to([*self._claim_edits(casts)])
         prefixes = self._names.own_prefixes(SplicedText(parsed, ()), table.id.tenant)
         self._text = SplicedText(parsed, [*tables, *prefixes, *self._column_edits(), *operands])

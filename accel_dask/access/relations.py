@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from itertools import pairwise
 from typing import Final
 
 from sqlglot import exp
@@ -22,7 +21,6 @@ from accel_dask.sql.compose import Sql, concatenated, identifier
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.lexer.keywords import KEYWORDS
-from accel_dask.sql.lexer.tokens import code_tokens
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
 
@@ -108,6 +106,9 @@ class CompiledGrant:
     """See `Relation.keywords` and `Relation.lists_labels`."""
     allows_guard: bool
     """Whether a guard can repeat the policy."""
+    has_timed_mask: bool
+    has_timed_policy: bool
+    """Whether a mask, and whether the policy, might read the clock."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -142,6 +143,8 @@ class Relation:
     """The result of `value_keywords` for the view and the grants."""
     lists_labels: bool = False
     """Whether the SQL of the view or of a grant depends on the labels of an ENUM column."""
+    has_timed_values: bool = False
+    """Whether a column might depend on the current time, as with a mask that expires."""
     guard_base: Selection | None = None
     """`base` with `guard_value` for each column, or None if no guard is possible."""
 
@@ -165,11 +168,6 @@ class Relation:
     @cached_property
     def mappings(self) -> frozenset[str]:
         return frozenset[str]().union(*(grant.mappings for grant in self.grants))
-
-    @cached_property
-    def has_timed_values(self) -> bool:
-        """Whether a column might depend on the current time, as with a mask that expires."""
-        return any(map(_may_read_clock, self._with_all_claims.values.values()))
 
     def emptied(self) -> Relation:
         """Return a relation that has the same visible columns and no rows, and reads no dataset."""
@@ -202,6 +200,8 @@ class Relation:
                 safe.discard(name)  # A mask may read a column that the view computes.
         # The aliases in a policy's subquery could hide those of a view's join.
         has_subquery = any(grant.mappings for grant in grants)
+        # With several grants, the policies decide in which rows a column has its value.
+        is_timed = any(g.has_timed_mask or (g.has_timed_policy and len(grants) > 1) for g in grants)
         return replace(
             self,
             columns=tuple(columns),
@@ -212,6 +212,7 @@ class Relation:
             cast=frozenset(cast),
             keywords=self.keywords.union(*(grant.keywords for grant in grants)),
             lists_labels=self.lists_labels or any(grant.lists_labels for grant in grants),
+            has_timed_values=self.has_timed_values or is_timed,
             guard_base=self.guard_base if all(grant.allows_guard for grant in grants) else None,
         )
 
@@ -280,16 +281,6 @@ class Relation:
         return holes.filled(sql, holes.COLUMN, self.base.values.__getitem__)
 
 
-def _may_read_clock(sql: str) -> bool:
-    """Return whether `sql` names a function that reads the clock, other than as a quoted column."""
-    sql = holes.filled(sql, holes.CLAIM, lambda _: "NULL")  # The name of such a hole is not SQL.
-    return any(
-        folded(token.name) in CLOCK_FUNCTIONS | CLOCK_WORDS
-        and (token.kind == "word" or following.text == "(")
-        for token, following in pairwise(code_tokens(f"{sql};"))
-    )
-
-
 def _policy(grant: CompiledGrant) -> str:
     return f"({' AND '.join(grant.conditions) or 'true'})"
 
@@ -324,6 +315,14 @@ def parse_definition(sql: str, tenant: TenantId) -> ParsedQuery:
 def value_keywords(parsed: ParsedQuery) -> frozenset[str]:
     """Return the keywords in `parsed` that a column or alias could hide, such as `current_date`."""
     return frozenset(filter(parsed.mentions, _VALUE_KEYWORDS))
+
+
+def may_read_clock(parsed: ParsedQuery, ignored: type[exp.Expr] | None = None) -> bool:
+    """Return whether `parsed` might read the clock outside the nodes of the type `ignored`."""
+    names = CLOCK_FUNCTIONS | CLOCK_WORDS
+    calls = (call for name in names for call in parsed.calls.get(name, ()))
+    is_called = any(not (ignored and call.find_ancestor(ignored)) for call in calls)
+    return is_called or not names.isdisjoint(parsed.omitted.words)
 
 
 def _defines_aliases(columns: exp.Expr) -> bool:

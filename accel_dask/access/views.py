@@ -18,6 +18,7 @@ from accel_dask.access.relations import (
     column_value,
     dataset_relation,
     guard_value,
+    may_read_clock,
     names_of,
     parse_definition,
     value_keywords,
@@ -100,6 +101,7 @@ def compile_view(
         can_fail=not is_infallible,
         keywords=value_keywords(expanded),
         lists_labels=rewritten.lists_labels,
+        has_timed_values=may_read_clock(expanded, ignored=exp.Where),
         guard_base=_selection(names, columns, guard_value) if allows_guard else None,
     )
 

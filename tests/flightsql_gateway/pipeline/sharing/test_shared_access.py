@@ -124,3 +124,27 @@ def test_tile_is_not_predicted_with_the_earlier_time_of_a_mask(
     monkeypatch.setattr(site.app.pipeline.translation, "now", lambda: later)
     assert all(show(user, "cards WHERE fare = 2", ITEMS))
     assert site.rows(user, f"SELECT {CAST} FROM cards") == [(None,)]
+
+
+@pytest.mark.parametrize("source", ["cards", "(FROM cards)", "policies"])
+def test_tile_is_not_predicted_with_the_earlier_time_of_a_column(
+    site: AccessSite, show: Show, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    is_shown, table = "now() < '2999-01-01'", "cards"
+    grants = [Grant(table=table, where=is_shown), Grant(table=table, columns=("day", "fare"))]
+    if source != "policies":
+        table, code = f"timed_{next(_numbers)}", f"CASE WHEN {is_shown} THEN code END AS code"
+        site.define_view(table, f"SELECT day, fare, {code} FROM {source}")
+        grants = [Grant(table=table)]
+    user = site.grantee(*grants)
+    show(user, f"{table} WHERE fare = 1", [*ITEMS, CAST])
+    later = dt.datetime(3000, 1, 1)  # noqa: DTZ001
+    monkeypatch.setattr(site.app.pipeline.translation, "now", lambda: later)
+    assert all(show(user, f"{table} WHERE fare = 2", ITEMS))
+    assert site.rows(user, f"SELECT {CAST} FROM {table}") == [(None,)]
+
+
+def test_tiles_share_a_scan_under_one_policy_with_a_time(site: AccessSite, show: Show) -> None:
+    user = site.grantee(Grant(table="cards", where="fare < year(current_date)"))
+    show(user, "cards", ITEMS)
+    assert show(user, "cards", ITEMS) == [True]
