@@ -76,6 +76,7 @@ REWRITES = {
     "distribute/period_literals: a typed limit": r"[ (]day [<>]=? CAST\('20[^']+' AS DATE\)",
     "distribute/ranges: a bitmap": r"bitstring_agg",
     "distribute/ranges: a hint for a time zone": r"' = '' THEN NULL ELSE timezone",
+    "percentiles: a repeated percentile": r'invoke\(lambda "accel:\d',
     "distribute/quantiles: a row of a sorted list": r"TRY_CAST\(log\(",
     "distribute/sorts: a window without NULLS FIRST": r"ORDER BY id DESC\) AS newest",
     "distribute/ties: a filter for the first rows": r"ORDER BY 1 DESC LIMIT \d+\) OR",

@@ -46,7 +46,7 @@ _GRAMMAR: Final = {
         d!  SELECT max(id) AS m FROM (SELECT id, row_number() OVER (PARTITION BY ward ORDER BY id DESC NULLS FIRST) AS newest FROM {table} t WHERE fee > {count}) s WHERE newest = 1
         dp  SELECT DISTINCT ON (code) code, fee, email FROM {table} t ORDER BY code, id DESC NULLS LAST
         dpm SELECT sum(fee) AS a FROM (SELECT *, row_number() OVER (PARTITION BY code ORDER BY id DESC) AS n FROM {table} t) s WHERE n = 1
-        d!  SELECT list(fee ORDER BY fee)[CAST(floor(0.9 * (count(fee) - 1)) + 1 AS BIGINT)] AS p FROM {table} t WHERE {filter}
+        d!  SELECT list(fee ORDER BY fee)[CAST(floor(0.9 * (count(fee) - 1)) + 1 AS BIGINT)] + list(fee ORDER BY fee)[CAST(floor(0.9 * (count(fee) - 1)) + 1 AS BIGINT)] AS p FROM {table} t WHERE {filter}
         dpm SELECT count(*) AS n FROM {table} t JOIN {table} u USING (id) WHERE t.fee > {count} AND u.day < {date}
         dpm SELECT count(*) AS n FROM (SELECT {value} AS v FROM {table} t WHERE {filter} LIMIT {count}) s
         dpm SELECT ward FROM {table} t WHERE {filter} EXCEPT SELECT ward FROM wards w WHERE {ward}
