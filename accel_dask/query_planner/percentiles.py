@@ -27,7 +27,7 @@ from accel_dask.sql.calls import (
 from accel_dask.sql.compose import Sql, identifier, listed
 from accel_dask.sql.functions.aggregates import TOTAL_COUNT
 from accel_dask.sql.functions.table import FUNCTIONS, names_of
-from accel_dask.sql.nodes import bare, clauses_of, has_only, unparenthesized
+from accel_dask.sql.nodes import bare, clauses_of, has_only, outermost, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called, is_fixed_number, span_of
 from accel_dask.sql.types import (
@@ -49,6 +49,8 @@ _IS_CONTINUOUS: Final = {
     **dict.fromkeys(["median", "percentile_cont", "quantile_cont"], True),
     **dict.fromkeys(["percentile_disc", "quantile_disc"], False),
 }
+PERCENTILE_FUNCTIONS: Final = names_of("list", *_IS_CONTINUOUS)
+"""The aggregates whose calls `percentile_of` can accept."""
 _MAX_DIGITS: Final = 18
 """DuckDB interpolates wider decimals by another formula."""
 _SUBSCRIPTS: Final = names_of("array_extract", "list_extract")
@@ -347,9 +349,7 @@ def _fraction(node: exp.Expr, is_continuous: bool) -> str:
 
 def subscript_of(call: exp.Expr) -> tuple[exp.Expr, exp.Expr] | None:
     """Return the expression that takes one element of the list `call`, and the element's index."""
-    around = call.parent
-    while isinstance(around, exp.Paren):
-        around = around.parent
+    around = outermost(call, exp.Paren).parent
     if around is None or not (isinstance(around, exp.Bracket) or called(around) in _SUBSCRIPTS):
         return None
     first, *indexes = around.iter_expressions()

@@ -25,6 +25,7 @@ from sqlglot import exp
 
 from accel_dask.query_planner.distribute.ranges import editable_span
 from accel_dask.query_planner.percentiles import (
+    PERCENTILE_FUNCTIONS,
     Percentile,
     interpolated_row,
     percentile_of,
@@ -33,7 +34,7 @@ from accel_dask.query_planner.percentiles import (
 from accel_dask.sql.bind.identity import identity, same_expression
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import calls_in, plain_arguments, without_filter
-from accel_dask.sql.functions.table import RANDOM_FUNCTIONS, names_of
+from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
 from accel_dask.sql.nodes import clauses_of
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, span_of
@@ -50,9 +51,6 @@ _MAX_CALLS: Final = 64
 """Each call repeats the whole list, so the work grows with the square of their number."""
 _MAX_LENGTH: Final = 256 * 1024
 """The limit on the rewritten SQL. It leaves half of an executor's limit for the names of shards."""
-_PERCENTILES: Final = names_of(
-    "list", "median", "percentile_cont", "percentile_disc", "quantile_cont", "quantile_disc"
-)
 
 
 class _Call(NamedTuple):
@@ -72,7 +70,7 @@ class _Call(NamedTuple):
 def quantile_edits(text: SplicedText, names: Names) -> list[Edit]:
     """Return edits that combine the percentiles of each value."""
     parsed = text.parsed
-    count = sum([len(parsed.calls.get(name, ())) for name in _PERCENTILES])
+    count = sum([len(parsed.calls.get(name, ())) for name in PERCENTILE_FUNCTIONS])
     if not 0 < count <= _MAX_CALLS or not RANDOM_FUNCTIONS.isdisjoint(parsed.calls):
         return []
     if parsed.find_all(exp.Columns):  # DuckDB rejects a subscript beside `*COLUMNS(...)`.

@@ -1,6 +1,7 @@
 """Avoids sorting all rows when a statement needs only a few of them.
 
-The rewrites apply to statements that a single executor runs. They do not change any result.
+The rewrites apply to statements that a single executor runs. They do not change any result,
+except as `quantiles` describes.
 """
 
 from __future__ import annotations
@@ -16,9 +17,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.query_planner.distribute.quantiles import quantile_edits
 from accel_dask.query_planner.distribute.ranges import editable_span
 from accel_dask.query_planner.distribute.templates import Placeholders
-from accel_dask.query_planner.percentiles import (
-    subscript_of,
-)
+from accel_dask.query_planner.percentiles import subscript_of
 from accel_dask.query_planner.prune.bounds import bounds_of
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
