@@ -275,12 +275,13 @@ class Pages:
         # A tile that is on both pages shows which conditions the earlier first tile would have now.
         anchors = (source.tiles[one] ^ earlier[one] for one in earlier if one in source.tiles)
         first = source.conditions ^ next(anchors, frozenset())
-        # A condition that all statements have could be a row policy, so no prediction may drop it.
+        # A condition that all statements have could be a row policy, so a prediction must have it.
         common = source.conditions.difference(*source.tiles.values())
         for identity, difference in earlier.items():
-            if identity not in source.tiles and (seen := self._history.get(identity)):
+            is_expected = identity not in source.tiles and common <= first ^ difference
+            if is_expected and (seen := self._history.get(identity)):
                 run = replace(member.candidate.run, values=seen.values, filtered=seen.filtered)
-                tiles.append((identity, seen.template.fill(run, common | (first ^ difference))))
+                tiles.append((identity, seen.template.fill(run, first ^ difference)))
         for identity, tile in tiles:
             if not any(one.scan.covers(tile) for one in source.runs):
                 yield identity, tile

@@ -38,6 +38,7 @@ LAST = "SELECT max(id) FROM flights WHERE id < {}"
 FRAGILE = "SELECT CAST(max(id) * 10 AS TINYINT) FROM flights WHERE id < {}"
 """A tile that fails from `id < 14` on."""
 KNOWN = "SELECT count(*) FROM flights WHERE id < {} AND carrier <> 'none'"
+FIRST_KNOWN = "SELECT min(id) FROM flights WHERE id < {} AND carrier <> 'none'"
 QUOTIENT = "SELECT max(12 // id) FROM flights WHERE id < {} AND id <> 0"
 """A tile that would fail without its own condition."""
 PAGE = (COUNT, TOP, TOTAL, LAST)
@@ -50,6 +51,7 @@ def expected(tile: str, end: int) -> list[tuple[Any, ...]]:
         TOTAL: [(sum(range(end)),)],
         LAST: [(end - 1,)],
         KNOWN: [(end,)],
+        FIRST_KNOWN: [(0,)],
         QUOTIENT: [(12,)],
         FRAGILE: [(10 * end - 10,)],
     }[tile]
@@ -236,6 +238,13 @@ def test_prediction_keeps_a_condition_that_all_statements_have(site: Site) -> No
     for tile in (KNOWN, *[one.replace("{}", "{} AND carrier <> 'none'") for one in PAGE]):
         site.rows(tile, 12)
     assert not any("accel_test" in ticket.sql for ticket in site.executor.tickets[-3:])
+
+
+def test_tiles_are_not_predicted_with_the_own_condition_of_the_first_ones(site: Site) -> None:
+    tiles = (KNOWN, FIRST_KNOWN, *PAGE)
+    for end in (10, 11):
+        site.show_later(end, tiles)
+    assert site.show_later(12, tiles) == [False, False, True]
 
 
 def test_scan_that_exceeds_a_limit_is_not_repeated(site: Site) -> None:
