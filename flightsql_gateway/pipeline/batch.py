@@ -64,7 +64,11 @@ def admit_tiles(
             f"The request has {count} statements, which exceeds the limit of {settings.max_tiles}. "
             "Send fewer statements, or raise gateway.max_tiles."
         )
-    pipeline.user_rates.admit(principal, pipeline.routing.current(), count)
+    table = pipeline.routing.current()
+    pipeline.user_rates.admit(principal, table, count)
+    # A deferral must end before the epochs are pinned, and not when the first tile is translated.
+    pins = pipeline.access.own_pins(principal, table, options.pins)
+    pipeline.routing.catch_up(principal.tenant, pins)
     # A fallback engine can read other data than the pinned epochs.
     return replace(options, may_fall_back=False, name="", is_rate_limited=False)
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import httpx
@@ -24,11 +25,14 @@ from web_tokens import Signer
 
 from accel_dask.client import Session, connect
 from accel_dask.errors import InvalidRequest, TextLimit, UnknownTable
-from accel_dask.metastore.records import put_record, read_view
+from accel_dask.metastore.records import commit_records, put_record, read_view
 from accel_dask.model.access.roles import Grant, SqlView
+from accel_dask.model.commit import Commit, Put
 from accel_dask.model.datasets.dataset import Dataset
-from accel_dask.model.ids import TenantId
+from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.ids import EpochNumber, TenantId
 from accel_dask.model.member import WireProtocol
+from accel_dask.model.serving.placement import Serving
 from accel_dask.model.serving.ticket import Ticket
 from accel_dask.model.tenant import Quota, Tenant
 from accel_dask.wire.batches import MAX_TICKET_BYTES
@@ -235,6 +239,29 @@ def test_header_that_names_a_current_epoch_changes_nothing(epochs: str, is_retai
             resume.set()
             old = [[1]] if is_retained else "EPOCH_RETIRED"
             assert outcomes(lines) == {"first": [[1]], "second": old}
+
+
+def test_header_that_names_a_deferred_epoch_ends_the_deferral_first(world: World) -> None:
+    def switch(number: int, *more: Put) -> None:
+        servings = (
+            Put(Serving(tenant=ACME, dataset=name, epoch=EpochNumber(number), since_ns=0))
+            for name in ("carriers", "flights")
+        )
+        changes = (*servings, *more)
+        commit_records(world.store, Commit(requirements=(), changes=changes, because="A test."))
+
+    routing, first = world.app.routing, read_view(world.store).records(Epoch)
+    world.serve("acme", {"flights": (2, [flights(2)]), "carriers": (2, [flights(2)])}, worker="w2")
+    switch(1)
+    world.wait_applied()
+    watched = frozenset(routing.current().datasets.of(ACME))
+    routing.preparation = SimpleNamespace(watched=lambda _: watched, begin=lambda _: None)
+    switch(2, *[Put(replace(e, state=EpochState.RETIRING)) for e in first if e.tenant == ACME])
+    wait_until(routing.deferred)
+    with over_http(
+        world, "acme", "carriers@2", named="SELECT max(version) FROM carriers", other=VERSION
+    ) as lines:
+        assert outcomes(lines) == {"named": [[2]], "other": [[2]]}
 
 
 def test_cached_result_of_a_newer_epoch_is_not_used() -> None:
