@@ -234,6 +234,8 @@ class Batch:
             if (
                 time.monotonic() < self._started_at + POLL_SECONDS
                 or any(worker.awaits_admission() for worker in self._workers)
+                # A worker that waits for another's result needs a slot again if that query fails.
+                or len(self._workers) >= admission.share(tenant, self._quota)
                 or (slot := admission.try_admit(tenant, self._quota, self._scope, user)) is None
             ):
                 return

@@ -16,7 +16,7 @@ from typing import Final
 
 from accel_dask.errors import EpochRetired
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
-from accel_dask.model.routing import RoutingTable
+from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.routing.cache import RoutingCache
 
@@ -59,6 +59,8 @@ class Transaction:
         self.epochs: dict[DatasetId, EpochNumber] = {}
         """The pinned epoch of each dataset. The dictionary is replaced, never mutated."""
         self.ages: Final = EpochAges()
+        self.is_snapshot = False
+        """Whether all epochs were pinned at once. A later epoch cannot be read then."""
 
     def pin(
         self, plan: QueryPlan, planned_on: RoutingTable, apart: Container[DatasetId] = ()
@@ -71,8 +73,17 @@ class Transaction:
         the query again.
 
         Raises:
-            EpochRetired: If the transaction has already read a dataset at a different epoch.
+            EpochRetired: If the transaction has already read a dataset at a different epoch, or if
+                it is a snapshot and an epoch was published after it.
         """
+        if self.is_snapshot and any(
+            self._is_later(planned_on.datasets[used.dataset_id]) for used in plan.datasets
+        ):
+            raise EpochRetired(
+                "A dataset was refreshed after the request arrived. A request can use a replaced "
+                f"epoch for only {plan.limits.transaction_hold_ms} ms (transaction_hold_ms), and "
+                "cannot use a later one. Send the request again."
+            )
         read = {
             used.dataset_id: used.epoch for used in plan.datasets if used.dataset_id not in apart
         }
@@ -103,6 +114,10 @@ class Transaction:
             self.epochs = self.epochs | read
         return True
 
+    def _is_later(self, route: DatasetRoute) -> bool:
+        pinned = self.epochs.get(route.dataset_id)
+        return pinned is None or (route.epoch > pinned and not route.has_rows_of(pinned))
+
 
 class Transactions:
     """The open transactions of one gateway. Thread-safe."""
@@ -124,6 +139,7 @@ class Transactions:
         The default is the current routing table.
         """
         transaction = Transaction(self._routing, self._lock)
+        transaction.is_snapshot = True
         with self._lock:
             routes = (table or self._routing.current()).datasets.of(tenant)
             transaction.epochs = {key: route.epoch for key, route in routes.items()}

@@ -7,6 +7,7 @@ import itertools
 import json
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
@@ -24,7 +25,7 @@ from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS, wait_until
 from web_tokens import Signer
 
 from accel_dask.client import Session, connect
-from accel_dask.errors import InvalidRequest, TextLimit, UnknownTable
+from accel_dask.errors import InvalidQuery, InvalidRequest, TextLimit, UnknownTable
 from accel_dask.metastore.records import commit_records, put_record, read_view
 from accel_dask.model.access.roles import Grant, SqlView
 from accel_dask.model.commit import Commit, Put
@@ -37,7 +38,7 @@ from accel_dask.model.serving.ticket import Ticket
 from accel_dask.model.tenant import Quota, Tenant
 from accel_dask.wire.batches import MAX_TICKET_BYTES
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
-from flightsql_gateway.pipeline.batch import MAX_WORKERS
+from flightsql_gateway.pipeline.batch import MAX_WORKERS, POLL_SECONDS
 from flightsql_gateway.pipeline.requests.options import EPOCHS
 
 __all__ = ["client", "world"]
@@ -264,6 +265,22 @@ def test_header_that_names_a_deferred_epoch_ends_the_deferral_first(world: World
         assert outcomes(lines) == {"named": [[2]], "other": [[2]]}
 
 
+@pytest.mark.parametrize(
+    ("name", "number", "epochs"), [("flights", 2, "flights@2"), ("cars", 1, "")]
+)
+def test_epoch_that_is_newer_than_the_batch_is_never_read(
+    name: str, number: int, epochs: str
+) -> None:
+    with http_world(ONE_SLOT) as world, blocking_slow(world) as (blocked, resume):
+        slow = "SELECT sum(i) AS slow FROM range(9) t(i)"
+        later = f"SELECT max(version) FROM {name}"
+        with over_http(world, "acme", epochs, first=slow, later=later) as lines:
+            wait_until(lambda: blocked)
+            world.serve("acme", {name: (number, [flights(2)])}, worker="w2")
+            resume.set()
+            assert outcomes(lines) == {"first": [[36]], "later": "EPOCH_RETIRED"}
+
+
 def test_cached_result_of_a_newer_epoch_is_not_used() -> None:
     with (
         http_world(Quota(concurrency=1, queue_wait_ms=LONG_MS)) as world,
@@ -359,6 +376,34 @@ def test_statements_of_a_known_page_share_a_scan() -> None:
             assert outcomes(iter(lines)) == expected
         receipts = [http.get(f"/v1/queries/{line.query_id}").json() for line in lines]
         assert [receipt["shared_by"] for receipt in receipts] == [0, 2, 2]
+
+
+def test_failed_scan_does_not_make_a_batch_wait_for_its_own_slots() -> None:
+    sql, names = "SELECT {}(id) FROM flights WHERE id < {}", ("count", "min", "max")
+    quota = Quota(concurrency=2, queue_length=0, queue_wait_ms=LONG_MS, deadline_ms=LONG_MS)
+    has_follower, has_run_alone = threading.Event(), threading.Event()
+
+    def before(ticket: Ticket) -> None:
+        if "accel_sets" in ticket.sql:
+            has_follower.wait(LONG_SECONDS)
+            time.sleep(10 * POLL_SECONDS)  # Another worker could take the follower's slot.
+            raise InvalidQuery("One tile fails.")
+        if "max(id)" in ticket.sql:
+            has_run_alone.set()
+        elif "slow" in ticket.sql or "min(id)" in ticket.sql:
+            has_run_alone.wait(PROMPT_SECONDS)
+
+    with http_world(quota) as world, client_of(world.url) as http:
+        pages = world.app.pipeline.sharing.pages[ACME]
+        pages._clock, waiter = lambda: 0.0, pages.waiter  # No page ends.
+        pages.waiter = lambda run: (has_follower.set(), waiter(run))[1]
+        for name in names:
+            http.post("/v1/query", json={"sql": sql.format(name, 10)})
+        http.post("/v1/query", json={"sql": sql.format("count", 20)})
+        world.executors[0].before = before
+        tiles = {name: sql.format(name, 20) for name in names[1:]}
+        with over_http(world, **tiles, slow=SLOW, last=VERSION) as lines:
+            assert outcomes(lines) == {"min": [[0]], "max": [[19]], "slow": [[100]], "last": [[1]]}
 
 
 def test_batch_is_admitted_once(monkeypatch: pytest.MonkeyPatch) -> None:
