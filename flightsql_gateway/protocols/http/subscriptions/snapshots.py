@@ -63,5 +63,4 @@ class Snapshot:
 
 
 def _version(route: DatasetRoute) -> Hashable:
-    # A dataset that is dropped and created again can reuse its epoch numbers.
-    return route.epoch, route.served_from, route.snapshot_id, route.disabled_rollups
+    return route.epoch, route.disabled_rollups
