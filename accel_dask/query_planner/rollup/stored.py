@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Hashable, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from sqlglot import exp
+
 from accel_dask.model.datasets.attributes import attribute_of, joins_of
 from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.measures import expressions
 from accel_dask.model.datasets.measures.bitmaps import dictionary_size
 from accel_dask.model.datasets.measures.measure import Measure
-from accel_dask.model.datasets.measures.syntax import Expression
+from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression
 from accel_dask.model.datasets.rollup import RollupTable, attributes_in, rollup_key, rollup_table
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.rollup_workload import AUTOMATIC_PREFIX
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.rollups import rollup_shard_id
 from accel_dask.query_planner.prune.bounds import unix_columns, unix_ticks
+from accel_dask.query_planner.rollup.arguments import row_expression
 from accel_dask.query_planner.rollup.grains import TimeRange
 from accel_dask.query_planner.rollup.periods import typical_era
 from accel_dask.sql.constants import instant
@@ -134,11 +139,32 @@ def may_compute(route: DatasetRoute, columns: Sequence[str]) -> bool:
     return bool(route.rollups) and not route.derive(rollups_of).inputs.isdisjoint(columns)
 
 
-def has_function_of(route: DatasetRoute, column: str) -> bool:
-    """Return whether a rollup of `route` has a dimension that is computed from `column` alone."""
+def stored_functions(route: DatasetRoute, column: str) -> frozenset[Hashable]:
+    """Return the computed dimensions of the rollups that lack `column`, without their constants."""
     files = route.derive(rollups_of).files if route.rollups else ()
-    nodes = (node for one in files for _, node in one.table.computed)
-    return any({one.value for one in node.columns} == {column} for node in nodes)
+    return frozenset(
+        _without_constants(node)
+        for one in files
+        if not any(stored.name == column for _, stored in one.table.dimensions)
+        for _, node in one.table.computed
+        if {other.value for other in node.columns} == {column}
+    )
+
+
+def is_stored(route: DatasetRoute, column: Column, function: exp.Expr) -> bool:
+    """Return whether a part of `function`, which reads only `column`, is in `stored_functions`."""
+    if not (stored := stored_functions(route, column.name)):
+        return False
+    try:
+        found = row_expression(function, lambda _: expressions.column(column.name, column.type))
+    except UnsupportedExpression:
+        return False
+    return not stored.isdisjoint(map(_without_constants, found.walk()))
+
+
+def _without_constants(node: Expression) -> Hashable:
+    operands = [_without_constants(one) for one in node.operands if one.columns]
+    return node.operator, node.type.kind, *operands
 
 
 def bits_of(measure: Measure, route: DatasetRoute) -> int:

@@ -180,15 +180,16 @@ def clock_template(
     values: Values,
     zones: Zones | None = None,
     routes: Sequence[DatasetRoute] = (),
-    ordinary_ticks: Callable[[DatasetRoute, int], int] = lambda *_: 0,
+    ordinary_ticks: Callable[[DatasetRoute, int, exp.Expr], int] = lambda *_: 0,
     *,
     has_definitions: bool = False,
 ) -> ClockTemplate:
     """Compile the uses of the clock and of `zones` in `parsed`, a result of `parse_fingerprint`.
 
     `values` has the statement's literals, and `routes` has the route of each table if all are
-    known. `ordinary_ticks` returns the ticks per second of a column that has only `ORDINARY_TIMES`,
-    and else 0. The statement stays unchanged if a replacement would rename a result column.
+    known. `ordinary_ticks` takes a column and a function of it. It returns the column's ticks per
+    second if the function may assume `ORDINARY_TIMES`, and else 0. The statement stays unchanged if
+    a replacement would rename a result column.
 
     Raises:
         QueryError: If the statement cannot be bound to `routes`.
@@ -245,6 +246,7 @@ class _Compiler:
         self._has_definitions = has_definitions
         self._is_short = is_scannable(parsed.text)
         self._parsed = parameterized(unshared(parsed))
+        self._written = _anchors(parsed)
         self._now, self._later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
         self.calls: Final = _calls(self._parsed)
 
@@ -284,7 +286,7 @@ class _Compiler:
         self,
         zones: Zones | None,
         routes: Sequence[DatasetRoute],
-        ordinary_ticks: Callable[[DatasetRoute, int], int],
+        ordinary_ticks: Callable[[DatasetRoute, int, exp.Expr], int],
     ) -> Iterator[_Period]:
         """Yield the comparisons of a `TimeFunction` with constants, in WHERE and ON clauses."""
         names = bound(self._parsed, routes, has_definitions=True)
@@ -306,7 +308,8 @@ class _Compiler:
             if key and not names.bindings.columns[id(found.column)][1].key_of(found.column):
                 continue
             places = key[0].columns.get(key[1], OutputColumn()).copy_of if key else ()
-            ticks = {ordinary_ticks(instances[table], column) for table, column in places}
+            written = _sides(self._written[index])[0]
+            ticks = {ordinary_ticks(instances[table], column, written) for table, column in places}
             if found.is_total or (len(ticks) == 1 and found.accepts(*ticks)):
                 column = plain(self._parsed.text[slice(*_span(found.column))])
                 terms = found.terms(comparison, operand, constants)

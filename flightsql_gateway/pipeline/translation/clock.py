@@ -6,10 +6,12 @@ import datetime as dt
 import math
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
+
+from sqlglot import exp
 
 from accel_dask.errors import QueryError, RoutingError, StaleEpoch
 from accel_dask.model.ids import DatasetId, TenantId
@@ -17,7 +19,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.filters import Split, conjunct_literals
 from accel_dask.query_planner.prune.bounds import in_microseconds, unix_ticks, value_range
-from accel_dask.query_planner.rollup.stored import has_function_of
+from accel_dask.query_planner.rollup.stored import is_stored, stored_functions
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import SECOND
@@ -41,8 +43,8 @@ from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones, Rules
 from flightsql_gateway.routing.pins import seen_by
 
 _NEVER: Final = dt.datetime.min  # noqa: DTZ901 - no statement reads it
-_Columns = list[tuple[str, str, int]]
-"""The name, the type and the `ordinary_ticks` of each column."""
+_Columns = list[tuple[str, str, int, frozenset[Hashable]]]
+"""The name, the type, the `ordinary_ticks` and the `stored_functions` of each column."""
 
 
 def utc_now() -> dt.datetime:
@@ -271,20 +273,25 @@ def _types(routes: Iterable[DatasetRoute]) -> dict[DatasetId, _Columns]:
 
 def _columns(route: DatasetRoute) -> _Columns:
     return [
-        (one.name, without_enums(one.type), ordinary_ticks(route, index))
+        (
+            one.name,
+            without_enums(one.type),
+            ticks := ordinary_ticks(route, index),
+            stored_functions(route, one.name) if ticks else frozenset(),
+        )
         for index, one in enumerate(route.columns)
     ]
 
 
-def ordinary_ticks(route: DatasetRoute, column: int) -> int:
+def ordinary_ticks(route: DatasetRoute, column: int, function: exp.Expr | None = None) -> int:
     """Return the ticks per second of a time column if it has only `ORDINARY_TIMES`, and else 0.
 
-    Return 0 if a rollup has a dimension that is computed from the column alone. Such a rollup can
-    serve a condition on that expression, but not a range of the column.
+    Return 0 if a rollup stores `function` instead of the column. Such a rollup can serve a
+    condition on that expression, but not a range of the column.
     """
     own = route.columns[column]
     ticks = SECOND if Type.of(own.type).is_time else unix_ticks(route, column)
-    if not ticks or has_function_of(route, own.name):
+    if not ticks or (function is not None and is_stored(route, own, function)):
         return 0
     if (bounds := value_range(route, column, range(len(route.shards)))) is None:
         return 0

@@ -350,6 +350,25 @@ def test_expression_that_is_a_dimension_keeps_its_rollup() -> None:
     assert used.rollup == "days"
 
 
+@pytest.mark.parametrize(
+    "dimensions",
+    [
+        "left(CAST(started AS VARCHAR), 13)",
+        "date_diff('day', TIMESTAMP '2024-04-01', started), date_trunc('day', started), service",
+    ],
+)
+def test_stored_expression_does_not_keep_other_periods_from_pruning(dimensions: str) -> None:
+    where = "date_diff('day', TIMESTAMP '2024-04-01', started) = 18"
+    sql = f"SELECT service, count(*) AS n FROM requests WHERE {where} GROUP BY 1"
+    rollups = [
+        "daily: date_trunc('day', started), service; count(*)",
+        f"other: {dimensions}; count(*)",
+    ]
+    with planning_gateway(1, {"requests": rollups}) as gateway:
+        (used,) = gateway.plan(sql).datasets
+    assert (used.rollup, used.shards) == ("daily", 1)
+
+
 @pytest.mark.parametrize("year", [1965, 2024])
 @pytest.mark.parametrize("difference", ["at_zone - {}", "{} - at_zone", "at_local - {}"])
 def test_days_of_a_difference_agree_just_before_a_whole_day(year: int, difference: str) -> None:
