@@ -12,13 +12,14 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import quoted_text
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.query_planner.prune.bounds import extremum_of
+from accel_dask.query_planner.prune.bounds import extremum_of, is_unique
 from accel_dask.query_planner.regrouping import aggregated_branches, merged_aggregates
 from accel_dask.query_planner.select_lists import select_list_edits
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.constants import Evaluator, evaluator
+from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten, with_shared_times
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.constant_columns import constant_edits, parameterized_constants
@@ -27,6 +28,7 @@ from accel_dask.sql.rewrites.implied_periods import period_edits
 from accel_dask.sql.rewrites.min_max import Extremum, min_max_edits
 from accel_dask.sql.rewrites.pull_up import Unsafe, edited, pulled_up
 from accel_dask.sql.rewrites.session import session_edits
+from accel_dask.sql.rewrites.unique_counts import UniqueCount
 from accel_dask.sql.tree import MAX_TEXT_BYTES, Edit, Values
 
 
@@ -118,6 +120,22 @@ def with_statistics(
     except (QueryError, Unsafe):  # For example, the statement has become too long.
         return None
     return names, StatisticsParameters(extrema, constants)
+
+
+def proven_edits(counts: Iterable[UniqueCount], routes: Sequence[DatasetRoute]) -> tuple[Edit, ...]:
+    """Return the edits of those `counts` whose keys are unique. `routes` has each table's route."""
+    return tuple(
+        edit
+        for edit, keys in counts
+        if all(any(is_unique(routes[table], column) for table, column in key) for key in keys)
+    )
+
+
+def with_plain_counts(names: Names, edits: Sequence[Edit], context: PlanContext) -> Names:
+    """Apply the `proven_edits`, unless the gate rejects the result."""
+    return _optimized(
+        names, lambda _: [*edits, *name_preserving_edits(names.parsed, edits)], context
+    )
 
 
 def _optimized(

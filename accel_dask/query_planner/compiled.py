@@ -30,6 +30,8 @@ from accel_dask.query_planner.binding import (
     StatisticsParameters,
     bound_statement,
     flattened,
+    proven_edits,
+    with_plain_counts,
     with_statistics,
 )
 from accel_dask.query_planner.distribute.advice import Advice, advise
@@ -72,6 +74,7 @@ from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.frontends.duckdb.checks import check_complexity
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
+from accel_dask.sql.rewrites.unique_counts import unique_counts
 
 _MAX_PRINTERS: Final = 6
 """The number of combinations of rollups for which a compiled statement keeps its SQL."""
@@ -82,6 +85,7 @@ _SHARD_ID: Final = attrgetter("shard_id")
 _TABLES: Final = attrgetter("tables")
 _UNKNOWN_ROWS: Final = 2**48
 _EAGER: Final = "the rows are grouped before the left joins or percentiles"
+_UNIQUE: Final = "a count needs no DISTINCT, because its column is unique"
 
 
 def compile_query(statement: Statement, context: PlanContext) -> CompiledQuery:
@@ -182,6 +186,8 @@ class CompiledQuery:
         self._pruning = Pruning(names.bindings, [table.node for table in names.parsed.tables])
         self._rollups = RollupChooser(self.names)
         self._printers = Memo[Hashable, Printer](_MAX_PRINTERS)
+        self._counts = [*unique_counts(names)]
+        self._plain_counts = Memo[Hashable, CompiledQuery | None](1)
         self._advice = Memo[Hashable, Advice](1)
         self._tiles = TileCompiler(None if self._not_repeatable else self.names, _MAX_PRINTERS)
 
@@ -256,6 +262,9 @@ class CompiledQuery:
         """
         if plan := self._plan_with_statistics(sql, arguments, routes, context, compile_lock):
             return plan
+        if self._counts and (query := self._with_plain_counts(routes, context, compile_lock)):
+            plain = query.plan(sql, arguments, routes, context, compile_lock)
+            return replace(plain, reasons=Notes(lambda: (_UNIQUE, *plain.reasons)))
         pruned, why_pruned = self.scans(routes, arguments, context)
         reading = self.reading(pruned, arguments, context, compile_lock)
         assert isinstance(reading, _Reading)
@@ -334,6 +343,19 @@ class CompiledQuery:
                 printer, run, own, (pruned, arguments), assignment, context
             ),
         )
+
+    def _with_plain_counts(
+        self, routes: Sequence[DatasetRoute], context: PlanContext, compile_lock: LockProvider
+    ) -> CompiledQuery | None:
+        """Return the statement without DISTINCT in the counts of unique keys, if it has any."""
+
+        def compile_plain() -> CompiledQuery | None:
+            names = with_plain_counts(self._bound, edits, context)
+            query = None if names is self._bound else _compiled(names, context)
+            return query if query and query.filter_places >= self.filter_places else None
+
+        edits = proven_edits(self._counts, routes) if context.use_rollups else ()
+        return self._plain_counts.compute(edits, compile_lock, compile_plain) if edits else None
 
     def _plan_with_statistics(
         self,

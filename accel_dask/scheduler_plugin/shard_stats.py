@@ -186,6 +186,6 @@ def _rank(
 
 def _size(stats: ColumnStats) -> int:
     strings = (stats.name, stats.lower or "", stats.upper or "")
-    if stats.outliers:
+    if stats.outliers or stats.is_unique:
         return len(encode(stats)) + 1
     return _FIXED_BYTES + sum(len(text.encode()) for text in strings)

@@ -54,6 +54,7 @@ REWRITES = {
     "rewrites/constant_columns: a time from a CTE": r"> \(DATE '2000-01-01'\)",
     "rewrites/implied_periods: the bounds of a list": r"<= CAST\('2026-03-09' AS DATE\)",
     "rewrites/min_max: a maximum from statistics": r"min or max is read from statistics",
+    "rewrites/unique_counts: a count of a key": r"count needs no DISTINCT",
     "rewrites/optional_filters: a filter that is off": r"AND \(true\)",
     "rewrites/session_zone: the session's time zone": r"Asia/Tokyo",
     "bind/scopes: names without the tenant": r" visits\.fee > ",

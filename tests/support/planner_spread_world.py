@@ -330,8 +330,8 @@ def world_of(
                     source_bytes=100,
                     bucket=buckets[name][index] if name in keys else None,
                     stats=(
-                        *_stats(part, known - times.keys()),
-                        *_time_stats(sharded, shard, times.values()),
+                        *_with_uniqueness(part, _stats(part, known - times.keys())),
+                        *_with_uniqueness(part, _time_stats(sharded, shard, times.values())),
                         *field_stats(sharded, f"s_{shard}.main.data", columns),
                     )
                     if is_regular or rng.random() < 0.9
@@ -454,6 +454,13 @@ def _stats(part: pa.Table, known: Set[str]) -> tuple[ColumnStats, ...]:
             )
         )
     return tuple(found)
+
+
+def _with_uniqueness(part: pa.Table, stats: Sequence[ColumnStats]) -> Iterator[ColumnStats]:
+    for one in stats:
+        values = part[one.name].drop_null()
+        is_key = pa.types.is_integer(values.type) or values.type in (pa.string(), pa.date32())
+        yield replace(one, is_unique=is_key and len(values.unique()) == len(values))
 
 
 def _time_stats(

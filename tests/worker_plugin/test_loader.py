@@ -154,6 +154,26 @@ def test_outliers_of_a_time_column_are_measured(
     assert not found or found.lower == "2024-03-01"
 
 
+def test_unique_columns_are_found(tmp_path: Path) -> None:
+    columns = {
+        "id": ("i", True),
+        "sparse": ("CASE WHEN i % 3 = 0 THEN i END", True),
+        "name": ("md5(i::VARCHAR)", True),
+        "late_repetition": ("i % 49999", False),
+        "pairs": ("i // 2", False),
+        "empty": ("NULL::BIGINT", False),
+    }
+    items = ", ".join(f"{sql} AS {name}" for name, (sql, _) in columns.items())
+    duckdb.execute(f"COPY (SELECT {items} FROM range(50000) t(i)) TO '{tmp_path}/1.parquet'")
+    file = tmp_path / "1.parquet"
+    described = DataFile(path=str(file), size_bytes=file.stat().st_size, record_count=50000)
+    declared = (Column(name=one, type="VARCHAR" if one == "name" else "BIGINT") for one in columns)
+    order = order_for(tmp_path, described, columns=tuple(declared))
+    load_shard(order)
+    found = ShardDir(Path(order.shard_dir)).verify(SHARD).stats
+    assert [bool(one.is_unique) for one in found] == [unique for _, unique in columns.values()]
+
+
 def test_fields_of_structs_are_described_as_columns_are(tmp_path: Path) -> None:
     file = tmp_path / "1.parquet"
     rows = (

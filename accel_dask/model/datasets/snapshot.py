@@ -110,6 +110,8 @@ class ColumnStats:
     """Whether the bounds are the actual minimum and maximum."""
     outliers: Outliers | UnsetType = UNSET
     """Only a loader measures this. Unlike None, UNSET takes no space in an epoch's record."""
+    is_unique: bool | UnsetType = UNSET
+    """True if a loader has found that no value other than NULL occurs twice."""
 
     def __post_init__(self) -> None:
         # Intern the name to save memory: every process stores it once per shard.

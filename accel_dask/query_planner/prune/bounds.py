@@ -9,6 +9,7 @@ from dataclasses import replace
 from datetime import MAXYEAR, MINYEAR
 from decimal import Decimal
 from functools import partial
+from itertools import pairwise
 from typing import Final
 
 from accel_dask.model.datasets.bounds import bound_key
@@ -143,6 +144,19 @@ def extremum_of(route: DatasetRoute, column: int, *, is_max: bool) -> tuple[str,
     stats = _stats_of(route.shards[index := ends.index(end)], route.columns[column].name, column)
     value = stats and stats.exact and (stats.upper if is_max else stats.lower)
     return (value, index) if value else None
+
+
+def is_unique(route: DatasetRoute, column: int) -> bool:
+    """Return whether a column is unique within each shard, and the shards' ranges are disjoint."""
+    found: bool | None = route.derived.get(key := (is_unique, column))
+    if found is None:
+        name, bounds = route.columns[column].name, bounds_of(route, column)
+        filled = [n for n, lower in enumerate(bounds.lowers) if lower is not HIGHEST]
+        stats = (_stats_of(route.shards[n], name, column) for n in filled)
+        ranges = sorted((bounds.lowers[n], bounds.uppers[n]) for n in filled)
+        are_disjoint = all(upper < lower for (_, upper), (lower, _) in pairwise(ranges))  # type: ignore[operator]
+        found = route.derived[key] = are_disjoint and all(one and one.is_unique for one in stats)
+    return found
 
 
 def in_shards(table: int, route: DatasetRoute, operand: Operand) -> Bounds | None:

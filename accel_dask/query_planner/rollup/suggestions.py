@@ -34,7 +34,13 @@ from accel_dask.model.rollup_workload import RollupRequirement, content_of
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
-from accel_dask.query_planner.binding import bound_statement, flattened, with_statistics
+from accel_dask.query_planner.binding import (
+    bound_statement,
+    flattened,
+    proven_edits,
+    with_plain_counts,
+    with_statistics,
+)
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import unix_columns, value_range
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
@@ -49,6 +55,7 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.nodes import bare, clauses_of, own_select
 from accel_dask.sql.printers.duckdb import numbered_text
+from accel_dask.sql.rewrites.unique_counts import unique_counts
 from accel_dask.sql.types import Kind, Type
 
 _FEW_INTEGERS: Final = 20_000
@@ -75,7 +82,10 @@ def requirements_of(sql: str, context: PlanContext) -> tuple[TableRequirement, .
     try:
         names = bound_statement(Statement(sql), context)
         found = with_statistics(names, context)
-        names = flattened(found[0] if found else names, context)
+        names = found[0] if found else names
+        routes = resolve(names.parsed, context.tenant, context.routing)
+        edits = proven_edits(unique_counts(names), routes)
+        names = flattened(with_plain_counts(names, edits, context), context)
         routes = resolve(names.parsed, context.tenant, context.routing)
     except AccelError:
         return ()

@@ -7,7 +7,8 @@ mismatch is reported, but the shard is accepted.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -20,6 +21,7 @@ from accel_dask.model.datasets.measurements import Contradiction, find_contradic
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds, Skew, field_name
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.readers.measuring import column_values, measure
+from accel_dask.sql.bind.sources import kind_of
 from accel_dask.sql.types import Type
 from accel_dask.worker_plugin.loader.calendars import period_bounds
 from accel_dask.worker_plugin.loader.outliers import with_outliers
@@ -29,6 +31,9 @@ _MAX_FIELDS: Final = 32
 """Statistics are computed for at most this many struct fields. The least deeply nested fields are
 chosen first.
 """
+_KEY_KINDS: Final = frozenset(["date", "integer", "text", "uuid"])
+_FIRST_ROWS: Final = 20_000
+"""Almost every column that is not unique repeats a value within this many rows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,10 +83,12 @@ def validate(
     short = tuple(shortened(one, MEASURED_CHARACTERS) for one in stats)
     estimates = distinct_values(connection, task.columns)
     sampled = sampled_statistics(connection, task.columns, rows, estimates)
+    columns = map(partial(with_outliers, connection), task.columns, short)
+    with_uniqueness = partial(_with_uniqueness, connection, rows)
     return Loaded(
         rows=rows,
         row_checksum=row_checksum(*hashes),
-        stats=tuple(map(partial(with_outliers, connection), task.columns, short)),
+        stats=tuple(map(with_uniqueness, task.columns, columns, estimates)),
         fields=short[len(task.columns) :],
         periods=period_bounds(connection, task.columns, stats, rows),
         distinct_values=sampled.distinct_values,
@@ -91,6 +98,27 @@ def validate(
             find_contradictions(task.columns, task.stats, claimed_rows, stats, rows)
         ),
     )
+
+
+def _with_uniqueness(
+    connection: duckdb.DuckDBPyConnection,
+    rows: int,
+    column: Column,
+    stats: ColumnStats,
+    estimate: int,
+) -> ColumnStats:
+    """Add `ColumnStats.is_unique` to a column that has about `estimate` distinct values."""
+    values, name = rows - (stats.null_count or 0), quoted(column.name)
+    if kind_of(Type.of(column.type)) not in _KEY_KINDS or not 0 < values <= 2 * estimate:
+        return stats
+    # Different hashes prove that the values differ, and need little memory.
+    hashes = f"SELECT hash({name}) AS h FROM main.data WHERE {name} IS NOT NULL"  # noqa: S608 - quoted
+    limits = [f"LIMIT {_FIRST_ROWS}"] * (values > _FIRST_ROWS) + [""]
+    with suppress(duckdb.OutOfMemoryException):
+        tests = (f"SELECT count(DISTINCT h) = count(*) FROM ({hashes} {one})" for one in limits)  # noqa: S608
+        if all(connection.execute(test).fetchall()[0][0] for test in tests):
+            return replace(stats, is_unique=True)
+    return stats
 
 
 def distinct_values(
