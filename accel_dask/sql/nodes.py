@@ -58,6 +58,29 @@ def conditions_of(clause: exp.Expr) -> list[exp.Expr]:
     return conjuncts_of(condition) if condition is not None else []
 
 
+def equated(condition: exp.Expr) -> tuple[exp.Expr, exp.Expr, bool] | None:
+    """Return the two operands that a filter requires to be equal, and whether NULL equals NULL."""
+    is_negated = type(condition) is exp.Not
+    test = unparenthesized(condition.this) if is_negated else condition
+    if type(test) in ((exp.NEQ, exp.NullSafeNEQ) if is_negated else (exp.EQ, exp.NullSafeEQ)):
+        matches_nulls = type(test) not in BASIC_COMPARISONS
+        return unparenthesized(test.this), unparenthesized(test.expression), matches_nulls
+    # Power BI writes `a = b OR a IS NULL AND b IS NULL`.
+    terms = sorted(map(conjuncts_of, flat(condition, exp.Or)), key=len)
+    if [*map(len, terms)] != [1, 2] or (found := equated(terms[0][0])) is None:
+        return None
+    are_tested = any(all(map(_tests_for_null, x, found[:2])) for x in (terms[1], terms[1][::-1]))
+    return (found[0], found[1], True) if are_tested else None
+
+
+def _tests_for_null(test: exp.Expr, column: exp.Expr) -> bool:
+    """Return whether `test` is `column IS NULL`."""
+    is_null = type(test) is exp.Is and type(test.expression) is exp.Null
+    if not is_null or not has_only(test, "this", "expression"):
+        return False
+    return type(column) is exp.Column and unparenthesized(test.this) == column
+
+
 def flat(
     node: exp.Expr, connector: type[exp.Connector], *, keeps_parentheses: bool = False
 ) -> list[exp.Expr]:

@@ -381,6 +381,22 @@ def test_twins_agree_on_joins_that_a_rollup_replaces(twins: Twins) -> None:
     assert {name.partition(":")[0] for name, _ in findings.rewrites} >= {"rollup/stars", "filters"}
 
 
+@pytest.mark.parametrize(
+    "source",
+    [
+        "visits t JOIN wards w ON t.ward IS NOT DISTINCT FROM w.ward",
+        "visits t JOIN wards w ON t.ward = w.ward OR t.ward IS NULL AND w.ward IS NULL",
+    ],
+)
+def test_twins_agree_on_other_spellings_of_a_join(twins: Twins, source: str) -> None:
+    sql = f"SELECT w.name, count(*) AS n FROM {source} WHERE clinic > 0 {{}} GROUP BY 1"
+    conditions = ("", "AND w.name <> 'US'", "AND CAST(w.name AS INTEGER) > 0")
+    findings = compare(twins, requests_for(map(sql.format, conditions)))
+    assert not findings.differences, "\n".join(findings.differences)
+    assert not findings.mistakes, "\n".join(findings.mistakes)
+    assert "rollup/stars" in {name.partition(":")[0] for name, _ in findings.rewrites}
+
+
 def test_twins_agree_on_first_rows_that_a_rollup_stores(twins: Twins) -> None:
     number = "row_number() OVER (PARTITION BY code ORDER BY id DESC NULLS LAST)"
     numbered = f"(SELECT *, {number} AS n FROM visits) AS s"

@@ -508,8 +508,8 @@ def join_tree(rng: random.Random, aliases: str) -> tuple[str, str]:
     at = rng.randrange(1, len(aliases))
     (left, ours), (right, theirs) = join_tree(rng, aliases[:at]), join_tree(rng, aliases[at:])
     how = rng.choice(["", "LEFT", "LEFT", "LEFT", "RIGHT", "FULL", "SEMI", "ANTI"])
-    operator = rng.choice(["=", "=", "=", "IS NOT DISTINCT FROM"])
-    on = "ON " + f" {operator} ".join(keys_of(rng, ours, theirs))
+    with_nulls = ["{} IS NOT DISTINCT FROM {}", "({0} = {1} OR {0} IS NULL AND {1} IS NULL)"]
+    on = "ON " + rng.choice(["{} = {}"] * 3 + with_nulls).format(*keys_of(rng, ours, theirs))
     if rng.random() < 0.3:
         on += f" AND {null_test(rng, ours + theirs)}"
     elif len(aliases) == 2 and rng.random() < 0.2:

@@ -54,6 +54,7 @@ VARIATIONS: Final = {
     "order by alias": DIALECTS,
     "join with USING": DIALECTS,
     "join in WHERE": DIALECTS,
+    "join that matches NULLs": DIALECTS,
     "dimension table first": DIALECTS,
     "table in a subquery": DIALECTS,
     "table in a CTE": DIALECTS,
@@ -185,6 +186,12 @@ class Writer:
         if self.has("negated comparisons"):
             return self._enclosed("conditions", f"NOT ({left} {_NEGATED[operator]} {right})")
         return self._enclosed("conditions", f"{left} {operator} {right}")
+
+    def equal_keys(self, left: str, right: str) -> str:
+        sql = self.compare(left, "=", right)
+        if self.has("join that matches NULLs"):
+            return f"({sql} OR {left} IS NULL AND {right} IS NULL)"
+        return sql
 
     def test(self, column: str, operator: str, value: object) -> str:
         return self.compare(self.column(column), operator, self.constant(value))
@@ -376,7 +383,7 @@ class Statement:
         with_, source = w.wrapped(inside) if variations & _WRAPPING else ("", w.source(w.table))
         conditions = [condition(w) for condition in self.filters[len(inside) :]]
         if _category in self.keys:
-            on = w.compare(w.qualified(w.table, "product"), "=", w.qualified("products", "product"))
+            on = w.equal_keys(w.qualified(w.table, "product"), w.qualified("products", "product"))
             other = w.source("products")
             if w.has("dimension table first"):
                 source, other = other, source

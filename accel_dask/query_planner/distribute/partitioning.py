@@ -504,13 +504,9 @@ def _padded(columns: Columns) -> dict[Key, Placed]:
 
 
 def _equalities(conditions: Iterable[exp.Expr], names: Names) -> list[tuple[Key, Key]]:
-    """Return the two columns of each condition that has the form `a = b`."""
-    sides = (
-        [names.bindings.find(unparenthesized(side)) for side in (one.this, one.expression)]
-        for one in conditions
-        if isinstance(one, exp.EQ)
-    )
-    return [(left, right) for left, right in sides if left and right]
+    """Return the two columns of each condition that means `a = b`."""
+    found = filter(None, map(names.equated_columns, conditions))
+    return [(left, right) for left, right, matches_nulls in found if not matches_nulls]
 
 
 def _both_ways(pairs: Iterable[tuple[Key, Key]]) -> Iterator[tuple[Key, Key]]:

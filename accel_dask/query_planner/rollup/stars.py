@@ -86,6 +86,7 @@ class _Equality(NamedTuple):
     condition: exp.Expr | None
     clause: exp.Expr
     """The JOIN or WHERE that has the comparison, or the `SemiJoin.test`."""
+    matches_nulls: bool = False
 
 
 class _Join(NamedTuple):
@@ -97,6 +98,8 @@ class _Join(NamedTuple):
     is_inner: bool
     residual: Sequence[exp.Expr] = ()
     """The further conditions of a left join or a semi join, which a matching row must satisfy."""
+    matches_nulls: bool = False
+    """Whether NULL equals NULL in `condition`. It then means `=` only if the key has no NULLs."""
 
 
 class Denormalized(NamedTuple):
@@ -178,20 +181,19 @@ class Star:
         )
 
     def with_nulls(self, routes: Sequence[DatasetRoute]) -> frozenset[int]:
-        """Return the tables that must remain, because a NOT IN would see NULL in `routes`."""
+        """Return the tables that must remain, because of the NULLs in the keys of `routes`."""
 
         def has_nulls(table: int, name: str) -> bool:
             column = [one.name for one in routes[table].columns].index(name)
             return bool(bounds_of(routes[table], column).nulls)
 
+        not_in = {t for t, one in self._semi_joins.items() if one.operands and not one.is_filter}
         return frozenset(
             table
-            for table, one in self._semi_joins.items()
-            if one.operands and not one.is_filter and table in self.joins
-            for owner, foreign_key in [self.joins[table].foreign_key]
-            if owner != self.fact
-            or has_nulls(owner, foreign_key)
-            or has_nulls(table, self.joins[table].flag.key)
+            for table, join in self.joins.items()
+            for owner, foreign_key in [join.foreign_key]
+            if ((table in not_in or join.matches_nulls) and has_nulls(table, join.flag.key))
+            or (table in not_in and (owner != self.fact or has_nulls(owner, foreign_key)))
         )
 
     def removable(
@@ -339,11 +341,10 @@ class Star:
 
     def _equalities_in(self, conditions: list[exp.Expr], clause: exp.Expr) -> Iterator[_Equality]:
         for condition in conditions:
-            is_negated = type(condition) is exp.Not
-            test = unparenthesized(condition.this) if is_negated else condition
-            sides = [self._column(unparenthesized(x)) for x in test.iter_expressions()]
-            if type(test) is (exp.NEQ if is_negated else exp.EQ) and sides[0] and sides[1]:
-                yield _Equality((sides[0], sides[1]), condition, clause)
+            if found := self._names.equated_columns(condition):
+                one, other = map(self._column_at, found[:2])
+                if one and other:
+                    yield _Equality((one, other), condition, clause, found[2])
 
     def _find_joins(self, equalities: Sequence[_Equality], routes: Sequence[DatasetRoute]) -> None:
         """Fill `joins`. Of several equalities with a table, use the one with the likeliest key."""
@@ -378,7 +379,7 @@ class Star:
 
     def _join(self, foreign_key: TableColumn, key: TableColumn, on: _Equality) -> _Join | None:
         """Return the join with the table of `key`, or None if `on` does not define that join."""
-        scan, (_, condition, clause) = self._scans[key[0]], on
+        scan, (_, condition, clause, matches_nulls) = self._scans[key[0]], on
         own, semi_join = scan.reference.node.parent, self._semi_joins.get(key[0])
         assert own is not None
         if own is self._clauses[0] and any(x.text("side") == "RIGHT" for x in self._clauses):
@@ -400,7 +401,7 @@ class Star:
             return None
         flag = Attribute(scan.route.dataset_id.name, key[1], self._name(foreign_key))
         residual = [one for one in others if one is not condition]
-        return _Join(flag, foreign_key, condition, is_inner, residual)
+        return _Join(flag, foreign_key, condition, is_inner, residual, matches_nulls)
 
     def _can_move(self, conditions: Sequence[exp.Expr]) -> bool:
         """Return whether `conditions` can move to other clauses, with each name qualified."""

@@ -18,11 +18,13 @@ from accel_dask.sql.bind.binder import bind
 from accel_dask.sql.bind.inference import Inference
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Place, Source
+from accel_dask.sql.bind.sources import Key as SourceKey
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.nodes import (
     aliased_expressions,
     aliases_of,
     column_at,
+    equated,
     is_joined_list,
     unparenthesized,
 )
@@ -87,6 +89,13 @@ class Names:
             return None
         (origin,) = key[0].columns[key[1]].origins
         return scan, scan.route.columns[origin.place.column]
+
+    def equated_columns(self, condition: exp.Expr) -> tuple[SourceKey, SourceKey, bool] | None:
+        """Return the result of `equated` if both operands are columns."""
+        if (found := equated(condition)) is None:
+            return None
+        one, other = map(self.bindings.find, found[:2])
+        return (one, other, found[2]) if one and other else None
 
     def at(self, place: Place) -> tuple[Scan, Column]:
         """Return the scan and dataset column of `place`."""

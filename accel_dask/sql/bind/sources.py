@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.nodes import aliases_of, names_in, unparenthesized
+from accel_dask.sql.nodes import aliases_of, equated, names_in
 from accel_dask.sql.tree import CATALOG
 from accel_dask.sql.types import INTEGERS, UNKNOWN, Kind, Type
 
@@ -529,10 +529,9 @@ def equal_columns(names: Iterable[str], left: Joined, right: Joined) -> list[Equ
 def equalities_in(conditions: Iterable[Condition]) -> Iterator[Equality]:
     """Yield the `conditions` that equate two expressions, unless one of those is a constant."""
     for node, scope in conditions:
-        if isinstance(node, exp.EQ | exp.NullSafeEQ):
-            one, other = unparenthesized(node.this), unparenthesized(node.expression)
+        if found := equated(node):
+            one, other, matches_nulls = found
             if names_in([other]) and names_in([one]):
-                matches_nulls = isinstance(node, exp.NullSafeEQ)
                 yield Equality(Condition(one, scope), Condition(other, scope), matches_nulls)
 
 

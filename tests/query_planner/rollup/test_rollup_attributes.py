@@ -43,6 +43,7 @@ TABLES = {
     "twice": "SELECT i % 2 AS channel, 'c' || i AS label FROM range(3) t(i)",
     "tags": "SELECT (i * i % 47)::INTEGER AS shop, 't' || i % 3 AS tag, i % 2 AS is_current FROM range(70) t(i)",
     "copies": "SELECT i % 2 AS channel FROM range(33) t(i)",
+    "depots": "SELECT i::BIGINT AS depot, 'z' || i % 2 AS zone FROM range(30) t(i)",
     "codes": "SELECT ['1', '01'][i + 1] AS code, i AS kind FROM range(2) t(i)",
 }
 STORE, PRODUCT = "stores[id = store]", "products[sku = sku]"
@@ -54,6 +55,7 @@ ROLLUPS = (
     f"snow: nations[nation = {STORE}.nation].name, {STORE}.name; {MEASURES}",
     f"mixed: {STORE}.nation, sku; {MEASURES}",
     f"roles: {STORE}.region, stores[id = origin].region; {MEASURES}",
+    "zoned: date_trunc('day', ts), depots[depot = store].zone, channel; count(*)",
     f"tagged: date_trunc('day', ts), ALL {TAG}, {TAG}.tag, {TAG}.is_current, {STORE}.name, stores[id = {TAG}.is_current].name; count(*), min(price)",
     f"""weighted: date_trunc('day', ts), channel; sum(origin // ("{STORE}.id" + 1)), max("{PRODUCT}.sku"), bitstring_agg("{STORE}.id", 0, 63), bitstring_agg("{PRODUCT}.sku")""",
 )
@@ -132,6 +134,20 @@ tagged | sales tags stores | select count(*), min(price) from sales join tags on
 weighted | sales | select channel, sum(origin // (id + 1)), count(distinct id) from sales left join stores on store = id group by 1
 weighted | sales stores | select sum(origin // (id + 1)), count(distinct id) from sales left join stores on store = id where ts > '2024-01-02 01:00'
 weighted | sales | select count(distinct p.sku), max(p.sku) from sales f left join products p on p.sku = f.sku where channel = 1
+zoned | sales | select zone, count(*) from sales join depots on store is not distinct from depot group by 1
+zoned | sales | select zone, count(*) from sales left join depots on (store = depot or store is null and depot is null) group by 1
+zoned | sales | select zone, count(*) from sales, depots where ((depot is null) and (store is null)) or (store = depot) group by 1
+zoned | sales | select zone, count(*) from depots right join sales on not (store is distinct from depot) and zone = 'z0' group by 1
+zoned | sales | select count(*) from sales where not exists (from depots where depot is not distinct from store and zone = 'z0')
+zoned | sales depots | select zone, count(*) from sales left join depots on store is not distinct from depot where ts > '2024-01-02 01:00' group by 1
+snow | sales | select n.name, count(*) from sales left join stores s on store = id join nations n on s.nation is not distinct from n.nation group by 1
+ | sales stores | select region, count(*) from sales join stores on store is not distinct from id group by 1
+ | sales stores | select region, count(*) from sales left join stores on store = id or store is null and id is null group by 1
+ | sales stores | select count(*) from sales where exists (from stores where id is not distinct from store)
+ | sales depots | select zone, count(*) from sales join depots on store = depot or store is null and depot is not null group by 1
+ | sales depots | select zone, count(*) from sales join depots on store = depot or store is null and store is null group by 1
+ | sales depots | select zone, count(*) from sales join depots on store = depot or store is null or depot is null group by 1
+ | sales depots | select zone, count(*) from sales join depots on not (store is not distinct from depot) group by 1
  | sales | select min(price) + count(*) from sales
  | sales stores | select name, min(price), count(*) from sales join stores on id = store group by 1
  | sales tags | select count(*) from sales where store in (select shop from tags where tag = 't1')
@@ -200,7 +216,7 @@ def star_world(plain: duckdb.DuckDBPyConnection, hosts: int, *rollups: str) -> S
         half = len(table) // 2
         cuts[name] = [table[:half], table[half:]] if name in {"sales", "stores"} else [table]
     whole = TABLES.keys() - {"sales"}
-    known = {"ts", "store", "origin", "sku", "id", "channel", "nation"}
+    known = {"ts", "store", "origin", "sku", "id", "channel", "nation", "depot"}
     return world_of(
         random.Random(1), plain, cuts, whole, hosts, known, {"sales": rollups}, is_regular=True
     )
@@ -274,10 +290,20 @@ def random_semi_join(rng: random.Random, outer: list[str]) -> str:
 
 def random_star(rng: random.Random) -> str:
     """Return a statement with random joins, in which names often collide. It may be invalid."""
+    nulls = "{0} = {1} OR {0} IS NULL AND {1} IS NULL"
     joins = {
-        "stores s": ["store = id", "s.id = f.store", "id = origin"],
-        "products p": ["p.sku = f.sku", "USING (sku)"],
-        "nations n": ["s.nation = n.nation", "USING (nation)"],
+        "stores s": [
+            "store = id",
+            "s.id = f.store",
+            "id = origin",
+            f"({nulls.format('id', 'store')})",
+        ],
+        "products p": ["p.sku = f.sku", "USING (sku)", "p.sku IS NOT DISTINCT FROM f.sku"],
+        "nations n": [
+            "s.nation = n.nation",
+            "USING (nation)",
+            f"({nulls.format('s.nation', 'n.nation')})",
+        ],
         "twice t": ["t.channel = f.channel", "USING (channel)", "t.channel = pack"],
     }
     owned = {
@@ -448,8 +474,14 @@ def test_join_remains_if_it_reads_a_conditional_left_join(plain: duckdb.DuckDBPy
     assert (check(world, plan), tables_read(plan)) == ("keyed", {"sales", "products"})
 
 
-def test_not_in_keeps_its_subquery_once_the_key_has_nulls(world: SpreadWorld) -> None:
-    sql = "select count(*) from sales where sku not in (select sku from products where pack = 1)"
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select count(*) from sales where sku not in (select sku from products where pack = 1)",
+        "select pack, count(*) from sales f join products p on f.sku is not distinct from p.sku group by 1",
+    ],
+)
+def test_join_that_sees_nulls_remains_once_the_key_has_nulls(world: SpreadWorld, sql: str) -> None:
     cache, key = StatementCache(), DatasetId(ACME, "products")
     assert check(world, plan_query(sql, world.context, cache)) == "star"
     route = world.context.routing.datasets[key]
