@@ -73,12 +73,13 @@ def equated(condition: exp.Expr) -> tuple[exp.Expr, exp.Expr, bool] | None:
     return (found[0], found[1], True) if are_tested else None
 
 
-def _tests_for_null(test: exp.Expr, column: exp.Expr) -> bool:
-    """Return whether `test` is `column IS NULL`."""
+def _tests_for_null(test: exp.Expr, operand: exp.Expr) -> bool:
+    """Return whether `test` is IS NULL of a column `operand`, with or without its cast."""
+    column = unparenthesized(operand.this) if is_cast(operand) else operand
     is_null = type(test) is exp.Is and type(test.expression) is exp.Null
     if not is_null or not has_only(test, "this", "expression"):
         return False
-    return type(column) is exp.Column and unparenthesized(test.this) == column
+    return type(column) is exp.Column and unparenthesized(test.this) in (column, operand)
 
 
 def flat(

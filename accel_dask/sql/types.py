@@ -167,6 +167,15 @@ class Type:
         """The type that a literal has once it is the result of an expression or a query."""
         return self if self.literal is None else _SCALARS[self.name]
 
+    def includes(self, other: Type) -> bool:
+        """Return whether a cast from `other` to this type certainly keeps each value unchanged."""
+        if not other.is_whole:
+            return bool(self.name) and self == other
+        if self.kind is Kind.DECIMAL:
+            return other.precision + self.scale <= self.precision <= MAX_DIGITS
+        values = other.integers or range(1 - 10**other.precision, 10**other.precision)
+        return values[0] in self.integers and values[-1] in self.integers
+
     def at(self, path: Iterable[str]) -> Type:
         """Return the type of the struct field that the lowercase names in `path` lead to."""
         found = self

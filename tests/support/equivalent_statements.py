@@ -54,7 +54,7 @@ VARIATIONS: Final = {
     "order by alias": DIALECTS,
     "join with USING": DIALECTS,
     "join in WHERE": DIALECTS,
-    "join that matches NULLs": DIALECTS,
+    "join as in Power BI": DIALECTS,
     "dimension table first": DIALECTS,
     "table in a subquery": DIALECTS,
     "table in a CTE": DIALECTS,
@@ -188,10 +188,10 @@ class Writer:
         return self._enclosed("conditions", f"{left} {operator} {right}")
 
     def equal_keys(self, left: str, right: str) -> str:
-        sql = self.compare(left, "=", right)
-        if self.has("join that matches NULLs"):
-            return f"({sql} OR {left} IS NULL AND {right} IS NULL)"
-        return sql
+        if not self.has("join as in Power BI"):
+            return self.compare(left, "=", right)
+        sql = self.compare(self.cast(left, "DECIMAL(12, 0)"), "=", right)
+        return f"({sql} OR {left} IS NULL AND {right} IS NULL)"
 
     def test(self, column: str, operator: str, value: object) -> str:
         return self.compare(self.column(column), operator, self.constant(value))

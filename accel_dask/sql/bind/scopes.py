@@ -15,7 +15,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.binder import bind
-from accel_dask.sql.bind.inference import Inference
+from accel_dask.sql.bind.inference import Inference, declared_type
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Place, Source
 from accel_dask.sql.bind.sources import Key as SourceKey
@@ -25,6 +25,7 @@ from accel_dask.sql.nodes import (
     aliases_of,
     column_at,
     equated,
+    is_cast,
     is_joined_list,
     unparenthesized,
 )
@@ -91,11 +92,17 @@ class Names:
         return scan, scan.route.columns[origin.place.column]
 
     def equated_columns(self, condition: exp.Expr) -> tuple[SourceKey, SourceKey, bool] | None:
-        """Return the result of `equated` if both operands are columns."""
+        """Return the result of `equated` if the operands are columns or their lossless casts."""
         if (found := equated(condition)) is None:
             return None
-        one, other = map(self.bindings.find, found[:2])
+        one, other = (self.bindings.find(self._uncast(x)) for x in found[:2])
         return (one, other, found[2]) if one and other else None
+
+    def _uncast(self, node: exp.Expr) -> exp.Expr:
+        # DuckDB compares UHUGEINT with a signed type as DOUBLE.
+        to = declared_type(node.args["to"]) if is_cast(node) else UNKNOWN
+        is_exact = to and to.name != "UHUGEINT" and to.includes(self.type_of(node.this))
+        return unparenthesized(node.this) if is_exact else node
 
     def at(self, place: Place) -> tuple[Scan, Column]:
         """Return the scan and dataset column of `place`."""

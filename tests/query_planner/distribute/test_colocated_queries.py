@@ -32,6 +32,7 @@ COLOCATED: Final = {
     "SELECT count(*) FROM visits a JOIN orders b ON a.k = b.k": PARTIAL,
     "SELECT a.j, sum(b.v) FROM visits a LEFT JOIN orders b USING (k) GROUP BY 1": PARTIAL,
     "SELECT count(*) FROM visits a JOIN orders b ON NOT (a.k <> b.k)": PARTIAL,
+    "SELECT count(*) FROM visits a FULL JOIN orders b ON a.k::HUGEINT = b.k": PARTIAL,
     "SELECT count(*) FROM visits FULL JOIN orders USING (k)": PARTIAL,
     "SELECT count(*) FROM visits JOIN kinds USING (k) JOIN users USING (k)": PARTIAL,
     "SELECT count(*) FROM visits a, kinds d, users u WHERE a.k = d.k AND d.k = u.k": PARTIAL,
@@ -108,6 +109,7 @@ def test_statement_on_the_key_transfers_no_table_rows(world: SpreadWorld, sql: s
         "SELECT count(*), sum(b.v) FROM visits ASOF JOIN users b USING (j, k)",
         "SELECT count(*), sum(b.v) FROM visits ASOF LEFT JOIN plans b USING (k)",
         "SELECT count(*) FROM (SELECT DISTINCT ON (k) j AS k FROM visits)",
+        "SELECT count(*) FROM visits a JOIN orders b ON a.k::BOOLEAN = b.k::BOOLEAN",
         """SELECT count(*) FROM visits a LEFT JOIN users u ON a.k = u.k
         JOIN orders b ON u.k IS NOT DISTINCT FROM b.k""",
         """SELECT count(*) FROM kinds r LEFT JOIN visits a ON r.k = a.k

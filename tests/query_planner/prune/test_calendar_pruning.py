@@ -82,6 +82,7 @@ def world() -> Iterator[SpreadWorld]:
         ("JOIN dates ON k IS NOT DISTINCT FROM key WHERE year = 1997", 4),
         ("JOIN dates ON k = key OR k IS NULL AND key IS NULL WHERE year = 1997", 4),
         ("JOIN dates ON k = key OR k IS NOT NULL AND key IS NULL WHERE year = 1997", 13),
+        ("JOIN dates ON k::BIGINT = key OR k IS NULL AND key IS NULL WHERE year = 1997", 4),
         ("JOIN dates ON NOT (k <> key) WHERE year = 1997", 4),
         ("JOIN dates ON k::BIGINT = key WHERE year::numeric = 1997::numeric", 4),
         ("WHERE k IN (SELECT key FROM dates WHERE year = 1997)", 4),

@@ -148,6 +148,16 @@ snow | sales | select n.name, count(*) from sales left join stores s on store = 
  | sales depots | select zone, count(*) from sales join depots on store = depot or store is null and store is null group by 1
  | sales depots | select zone, count(*) from sales join depots on store = depot or store is null or depot is null group by 1
  | sales depots | select zone, count(*) from sales join depots on not (store is not distinct from depot) group by 1
+daily | sales | select region, count(*) from sales join stores on store::bigint = id group by 1
+daily | sales | select region, count(*) from sales left join stores on cast(store as decimal) = cast((id) as decimal(10, 0)) group by 1
+daily | sales | select count(*) from sales where exists (from stores where try_cast(id as hugeint) = store and region = 'r0')
+star | sales | select brand, count(*) from sales f join products p on f.sku::text = p.sku group by 1
+zoned | sales | select zone, count(*) from sales left join depots on store::bigint = depot::decimal(19, 0) or store is null and depot::decimal(19, 0) is null group by 1
+ | sales stores | select region, count(*) from sales join stores on store::bigint = id or store is null and id is null group by 1
+ | sales stores | select region, count(*) from sales join stores on try_cast(store as decimal(2, 1)) = id group by 1
+ | sales stores | select region, count(*) from sales join stores on store::boolean = id::boolean group by 1
+ | sales stores | select region, count(*) from sales join stores on store::float = id group by 1
+ | sales depots | select zone, count(*) from sales join depots on store = depot::integer group by 1
  | sales | select min(price) + count(*) from sales
  | sales stores | select name, min(price), count(*) from sales join stores on id = store group by 1
  | sales tags | select count(*) from sales where store in (select shop from tags where tag = 't1')
@@ -295,6 +305,7 @@ def random_star(rng: random.Random) -> str:
         "stores s": [
             "store = id",
             "s.id = f.store",
+            "store::BIGINT = id",
             "id = origin",
             f"({nulls.format('id', 'store')})",
         ],
@@ -358,7 +369,7 @@ def random_star(rng: random.Random) -> str:
     return sql + f" order by {first}, {positions}" * (rng.random() < 0.4)
 
 
-@pytest.mark.parametrize("count", [40, pytest.param(1500, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [80, pytest.param(1500, marks=pytest.mark.soak)])
 def test_random_joins_give_the_same_result(plain: duckdb.DuckDBPyConnection, count: int) -> None:
     attributes = ", ".join(
         f"{store}.region, {store}.name, {store}.nation, nations[nation = {store}.nation].name"

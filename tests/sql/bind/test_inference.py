@@ -19,7 +19,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.functions.table import FUNCTIONS
-from accel_dask.sql.types import UNKNOWN, Kind, Type
+from accel_dask.sql.types import INTEGERS, UNKNOWN, Kind, Type
 
 pytestmark = pytest.mark.property
 
@@ -218,3 +218,17 @@ def test_column_that_may_be_shadowed_is_unknown(sql: str) -> None:
     names = bound(sql)
     columns = [node for node in names.parsed.find_all(exp.Column) if node.name == "i8"]
     assert [names.type_of(node) for node in columns] == [UNKNOWN]
+
+
+def test_type_includes_another_if_duckdb_can_cast_its_extremes() -> None:
+    sources = [*sorted(INTEGERS), *(f"DECIMAL({digits},0)" for digits in (2, 3, 9, 10, 19, 38))]
+    targets = [*sources, "HUGEINT", "DECIMAL(18,3)", "DECIMAL(12,3)", "DECIMAL(13,3)"]
+    with duckdb.connect() as connection:
+        for source in map(Type.of, sources):
+            values = source.integers or range(1 - 10**source.precision, 10**source.precision)
+            for target in map(Type.of, targets):
+                casts = (f"TRY_CAST('{values[at]}'::{source} AS {target})" for at in (0, -1))
+                (row,) = connection.sql(f"SELECT {', '.join(casts)}").fetchall()
+                assert target.includes(source) == (None not in row), (source, target)
+    for name in ("FLOAT", "VARCHAR", "BOOLEAN", "DECIMAL(50,0)", ""):
+        assert not Type.of(name).includes(Type.of("INTEGER"))
