@@ -387,6 +387,7 @@ def test_twins_agree_on_joins_that_a_rollup_replaces(twins: Twins) -> None:
         "visits t JOIN wards w ON t.ward IS NOT DISTINCT FROM w.ward",
         "visits t JOIN wards w ON t.ward = w.ward OR t.ward IS NULL AND w.ward IS NULL",
         "visits t JOIN wards w ON CAST(t.ward AS BIGINT) = w.ward",
+        "wards w LEFT JOIN visits t ON t.ward = w.ward",
     ],
 )
 def test_twins_agree_on_other_spellings_of_a_join(twins: Twins, source: str) -> None:

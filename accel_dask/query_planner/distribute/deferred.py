@@ -90,21 +90,10 @@ def outer_join(scope: SelectScope, partitioning: Partitioning, names: Names) -> 
     conditions = _conditions(scope)
     read = {_source_of(one, names) for part in conditions for one in part.find_all(exp.Column)}
     reads_only_preserved = read.isdisjoint({None, *scope.sources} - {*preserved})
-    if not (reads_only_preserved or any(_rejects_nulls(one, padded, names) for one in conditions)):
+    if not (reads_only_preserved or any(names.rejects_nulls(one, padded) for one in conditions)):
         return None
     operands = _join_operands(join, preserved, padded, scope, names)
     return Deferred(operands, outer_join=join) if operands else None
-
-
-def _rejects_nulls(condition: exp.Expr, source: Source, names: Names) -> bool:
-    """Return whether `condition` is never true if all columns of `source` are NULL."""
-    # A comparison with ALL is true for an empty list.
-    has_all = condition.find(exp.All) is not None
-    return (
-        isinstance(condition, (*_COMPARISONS, exp.In, exp.Like))
-        and _source_of(condition.this, names) is source
-        and not (has_all or condition.find(exp.Query))
-    )
 
 
 def _join_operands(

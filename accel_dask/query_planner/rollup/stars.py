@@ -75,7 +75,7 @@ _MAX_EQUALITIES: Final = 48
 _FILTERS: Final = (exp.Join, exp.Where)
 _NOT_MOVABLE: Final = (exp.Dot, exp.Lambda, exp.Query, exp.Window)
 _JOIN_TYPES: Final = frozenset(
-    [("", ""), ("", "INNER"), ("", "CROSS"), ("LEFT", ""), ("LEFT", "OUTER")]
+    [("", ""), ("", "INNER"), ("", "CROSS"), ("", "OUTER"), ("LEFT", ""), ("LEFT", "OUTER")]
 )
 
 
@@ -132,13 +132,14 @@ class Star:
         require(semi_joins or select.args.get("joins"))
         # The match also rejects `*`, `x.f()` and more.
         correlated = RollupMatch(select, self._scans[fact], text, names).correlated
-        require(names.bindings.keeps_rows(self._scans[fact].reference.node, select))
         self._select, self._scope = select, SelectScope(select, names)
         self._clauses = clauses_of(select, "from_", "joins")
+        node = self._scans[fact].reference.node
+        self._sides = {} if names.bindings.keeps_rows(node, select) else self._reduced_sides(node)
         for at, join in enumerate(self._clauses):
             # `a RIGHT JOIN fact` at the start of FROM is `fact LEFT JOIN a`.
-            is_mirrored = at == 1 and join.this is self._scans[fact].reference.node
-            side = "LEFT" if is_mirrored and join.text("side") == "RIGHT" else join.text("side")
+            is_mirrored = at == 1 and join.this is node and self._side(join) == "RIGHT"
+            side = "LEFT" if is_mirrored else self._side(join)
             require((side, join.text("kind")) in _JOIN_TYPES)
         require(self._scope.is_known and where_offset(select, text) and not is_part_of_name(select))
         require(all(id(key) in names.bindings.item_names for key in outer_sort_keys(select)))
@@ -263,6 +264,23 @@ class Star:
 
     # Analysis
 
+    def _reduced_sides(self, fact: exp.Expr) -> dict[int, str]:
+        """Require that WHERE rejects a padded `fact`, and return its joins' effective sides."""
+        at = [id(one.this) for one in self._clauses].index(id(fact))
+        tests = (x for where in clauses_of(self._select, "where") for x in conditions_of(where))
+        require(any(self._names.rejects_nulls(x, self._scope.sources[at]) for x in tests))
+        # An outer join after a comma does not pad the tables before the comma.
+        require(not any(has_only(one, "this") for one in self._clauses[1:]))
+        own, later = {"LEFT": "", "FULL": "RIGHT"}, {"RIGHT": "", "FULL": "LEFT"}
+        return {
+            id(join): sides[join.text("side")]
+            for join in self._clauses[at:]
+            if join.text("side") in (sides := own if join.this is fact else later)
+        }
+
+    def _side(self, clause: exp.Expr) -> str:
+        return self._sides.get(id(clause), clause.text("side"))
+
     def _column(self, node: exp.Expr) -> TableColumn | None:
         """Return the column of a dataset that `node` refers to, if any."""
         return self._column_at(self._names.bindings.find(node))
@@ -382,13 +400,13 @@ class Star:
         scan, (_, condition, clause, matches_nulls) = self._scans[key[0]], on
         own, semi_join = scan.reference.node.parent, self._semi_joins.get(key[0])
         assert own is not None
-        if own is self._clauses[0] and any(x.text("side") == "RIGHT" for x in self._clauses):
+        if own is self._clauses[0] and "RIGHT" in map(self._side, self._clauses):
             own = self._clauses[1]
-        is_inner = not (semi_join or own.text("side"))
+        is_inner = not (semi_join or self._side(own))
         if is_inner:
             # USING has no text in which to keep another key.
             is_whole = clause is own and len(own.args.get("using") or ()) <= 1
-            is_plain = isinstance(clause, _FILTERS) and not clause.text("side")
+            is_plain = isinstance(clause, _FILTERS) and not self._side(clause)
             parent = self._scans[foreign_key[0]].reference.node
             is_first = own.arg_key == "from_" and clause.this is parent
             is_plain &= not own.args.get("using") and bool(condition or is_first)
@@ -534,7 +552,8 @@ class Star:
     ) -> Edit:
         """Return the edit that leaves only the clauses `kept` in FROM, in their original order."""
         (first, *joins), fact = kept, self._scans[self.fact].reference.node
-        require(first.text("side") != "LEFT")
+        # A remaining join keeps its text, and thus its original side.
+        require(self._side(first) != "LEFT" and self._sides.keys().isdisjoint(map(id, joins)))
         # A join that reads an attribute must see the fact table, so it must not precede that table,
         # and no comma may come in between.
         require(len({has_only(one, "this") for one in joins}) <= 1)

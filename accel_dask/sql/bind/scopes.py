@@ -21,6 +21,7 @@ from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, 
 from accel_dask.sql.bind.sources import Key as SourceKey
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.nodes import (
+    BASIC_COMPARISONS,
     aliased_expressions,
     aliases_of,
     column_at,
@@ -103,6 +104,14 @@ class Names:
         to = declared_type(node.args["to"]) if is_cast(node) else UNKNOWN
         is_exact = to and to.name != "UHUGEINT" and to.includes(self.type_of(node.this))
         return unparenthesized(node.this) if is_exact else node
+
+    def rejects_nulls(self, condition: exp.Expr, source: Source) -> bool:
+        """Return whether `condition` is never true if all columns of `source` are NULL."""
+        if not isinstance(condition, (*BASIC_COMPARISONS, exp.Between, exp.In, exp.Like)):
+            return False
+        key = self.bindings.find(unparenthesized(condition.this))
+        # A comparison with ALL is true for an empty list.
+        return key is not None and key[0] is source and not condition.find(exp.All, exp.Query)
 
     def at(self, place: Place) -> tuple[Scan, Column]:
         """Return the scan and dataset column of `place`."""

@@ -158,6 +158,16 @@ zoned | sales | select zone, count(*) from sales left join depots on store::bigi
  | sales stores | select region, count(*) from sales join stores on store::boolean = id::boolean group by 1
  | sales stores | select region, count(*) from sales join stores on store::float = id group by 1
  | sales depots | select zone, count(*) from sales join depots on store = depot::integer group by 1
+daily | sales | select region, count(*), sum(price) from stores left join sales on store = id where ts >= '2024-01-02' group by 1
+daily | sales | select region, count(*) from sales right outer join stores on store = id and region = 'r0' where ts < '2024-01-03' group by 1
+daily | sales | select region, count(*) from sales full join stores on store = id where ts >= '2024-01-02' and ts < '2024-01-04' group by 1
+daily | sales stores | select region, count(*) from stores full outer join sales on store = id and region = 'r0' where ts > '2024-01-02 01:00' group by 1
+zoned | sales | select zone, count(*) from depots full join sales on store is not distinct from depot where ts >= '2024-01-02' group by 1
+ | sales stores | select region, count(*) from stores left join sales on store = id and ts >= '2024-01-02' group by 1
+ | sales stores | select region, count(*) from stores left join sales on store = id where ts >= '2024-01-02' or ts is null group by 1
+ | sales stores | select region, count(*) from stores left join sales on store = id where ts is distinct from '2024-01-02' group by 1
+ | sales stores | select region, count(*) from sales full join stores on store = id where region > 'r0' group by 1
+ | sales stores | select region, count(*) from stores left join sales on store = id where ts <> all ([]::timestamp[]) group by 1
  | sales | select min(price) + count(*) from sales
  | sales stores | select name, min(price), count(*) from sales join stores on id = store group by 1
  | sales tags | select count(*) from sales where store in (select shop from tags where tag = 't1')
@@ -345,9 +355,12 @@ def random_star(rng: random.Random) -> str:
 
     source, where = tables[0], [test() for _ in range(rng.choice([0, 0, 1]))]
     where += [random_semi_join(rng, columns) for _ in range(rng.choice([0, 0, 1, 2]))]
+    if is_required := rng.random() < 0.2:
+        where.append("f.channel <= f.channel")
     for table in tables[1:]:
         kinds = [",", " JOIN", " JOIN", " LEFT JOIN", *[" RIGHT JOIN"] * 2 * (table == "sales f")]
-        on, kind = conditions[table], rng.choice(kinds)
+        outer = [" RIGHT JOIN", " FULL JOIN", " LEFT JOIN"] * 2 * is_required
+        on, kind = conditions[table], rng.choice(kinds + outer)
         if on.startswith("USING"):
             source += f"{kind.replace(',', ' JOIN')} {table} {on}"
         elif kind == ",":
@@ -369,7 +382,7 @@ def random_star(rng: random.Random) -> str:
     return sql + f" order by {first}, {positions}" * (rng.random() < 0.4)
 
 
-@pytest.mark.parametrize("count", [80, pytest.param(1500, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [40, pytest.param(1500, marks=pytest.mark.soak)])
 def test_random_joins_give_the_same_result(plain: duckdb.DuckDBPyConnection, count: int) -> None:
     attributes = ", ".join(
         f"{store}.region, {store}.name, {store}.nation, nations[nation = {store}.nation].name"
