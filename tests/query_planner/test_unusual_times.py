@@ -24,6 +24,8 @@ ROUNDS: Final = int(os.environ.get("ACCEL_UNUSUAL_TIME_ROUNDS", sample_size(40))
 NANOSECONDS: Final = "TIMESTAMP_NS"
 COLUMNS: Final = {
     "unknown and never": ("TIMESTAMPTZ", ["1970-01-01", "9999-12-31 23:59:59"]),
+    # strftime writes this year with two characters, so a prefix has more fields than usual.
+    "negative year": ("TIMESTAMP", ["0005-03-15 (BC) 10:07:00", "0005-03-15 (BC) 10:30:00"]),
     # Berlin's midnight lies between the two times of 1880, which are in the same hour.
     "local mean time": ("TIMESTAMPTZ", ["1880-01-01 23:01", "1880-01-01 23:30", "2088-01-24"]),
     "infinite": ("TIMESTAMP", ["-infinity", "0001-01-01", "1969-12-31 23:30", "infinity"]),
@@ -38,6 +40,7 @@ KEYS: Final = (
     "time_bucket(INTERVAL 6 HOUR, ts)", "date_trunc('week', ts + INTERVAL 1 DAY)",
     "ts - to_microseconds(epoch_us(ts) % 3600000000)",
     "epoch_us(ts) - epoch_us(CAST(ts AS TIMESTAMP)) % 3600000000",
+    "left(ts::text, 10)", "substring(ts::text, 1, 13)", "left(strftime(ts, '%Y-%m-%d %H:%M'), 13)",
 )  # fmt: skip
 
 
@@ -96,6 +99,11 @@ def test_outliers_are_read_from_rows_only_if_the_grouping_needs_them(
 ) -> None:
     plan = _checked(gateway, f"SELECT {key} AS k, count(*) AS n FROM events GROUP BY 1")
     assert (plan.datasets[0].rollup, "partial" in plan.rollups[0]) == ("r", has_edges)
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_grouping_of_outliers_gives_duckdbs_result(gateway: PlanningGateway, key: str) -> None:
+    _checked(gateway, f"SELECT {key} AS k, count(*) AS n FROM events GROUP BY 1")
 
 
 def test_estimates_ignore_outliers(gateway: PlanningGateway) -> None:

@@ -32,6 +32,7 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE_TYPES,
     DAY_MICROSECONDS,
+    ORDERED_FORMATS,
     SECOND,
     TIME_TYPES,
     TIMES,
@@ -39,11 +40,14 @@ from accel_dask.sql.constants import (
     Constant,
     constant_of,
     conversion_of,
+    is_in_calendar,
     is_plain_type,
     unix_conversion_of,
 )
 from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
 from accel_dask.sql.nodes import has_only
+from accel_dask.sql.rewrites.monotonic import Inverter
+from accel_dask.sql.rewrites.time_ranges import time_text
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import BIGINT, DOUBLE, NATIVE_TIMES, TIMESTAMP, TIMESTAMPTZ
 
@@ -199,7 +203,7 @@ class BucketProof:
             return self._folded(node)
         if any(isinstance(value, _Congruent) for value in values):
             return _congruence(node, *values)
-        return None if None in values else self._apply(node)
+        return self._prefix(node) if None in values else self._apply(node)
 
     def _apply(self, node: exp.Expr) -> _Value:
         """Evaluate an operator or function call that has an `_Advancing` operand."""
@@ -251,6 +255,16 @@ class BucketProof:
             codes = re.findall(r"%(.?)", arguments[1].name.replace("%%", ""))
             return _CONSTANT if all(self._rounded(_FORMATS.get(c)) for c in codes) else None
         return None
+
+    def _prefix(self, node: exp.Expr) -> _Value:
+        """Evaluate a prefix of a time's text, such as `left(ts::text, 10)`."""
+        is_prefix = isinstance(node, exp.Left | exp.Substring)
+        text = time_text(node, Inverter(self._names, None)) if is_prefix else None
+        if text is None or text.guards or not isinstance(time := self._of(text.time), _Advancing):
+            return None
+        # strftime can write a negative year with fewer characters, so that more fields fit.
+        is_padded = time.range is not None and is_in_calendar(time.range[0])
+        return self._rounded(_TRUNCATED.get(ORDERED_FORMATS[text.pattern])) if is_padded else None
 
     def _of_number(self, name: str, number: _Advancing) -> _Value:
         if name == "floor" and number.form == "double":

@@ -73,7 +73,9 @@ _ISO: Final = "%Y-%m-%d %H:%M:%S.%f"
 _ONE: Final = Constant("integer", 1, 32)
 
 
-class _Text(NamedTuple):
+class TimeText(NamedTuple):
+    """A time that is written as a string in a strftime format."""
+
     pattern: str
     time: exp.Expr
     guards: tuple[Step, ...] = ()
@@ -128,7 +130,7 @@ def time_function(node: exp.Expr, inverter: Inverter) -> TimeFunction | None:
     columns = [*node.find_all(exp.Column)]
     if not columns or any(other != columns[0] for other in columns):
         return None
-    text = None if (kind := inverter.kind(node)) else _text(node, inverter)
+    text = None if (kind := inverter.kind(node)) else time_text(node, inverter)
     steps = inverter.steps(text.time if text else node)
     if steps is None or not (text or any(step.is_costly for step in steps)):
         return None
@@ -162,15 +164,15 @@ def filters_computed_time(names: Names) -> bool:
     return any(found and not found.is_arithmetic for found in functions)
 
 
-def _text(node: exp.Expr, inverter: Inverter) -> _Text | None:
+def time_text(node: exp.Expr, inverter: Inverter) -> TimeText | None:
     """Return the format and the time of an expression that writes a time as text, or its start."""
     node = unparenthesized(node)
     if is_conditional(node):
         guard = inverter.guard(node)
-        inner = _text(guard.operand, inverter) if guard else None
+        inner = time_text(guard.operand, inverter) if guard else None
         return inner._replace(guards=(guard, *inner.guards)) if guard and inner else None
     if (length := _prefix_length(node)) is not None:
-        whole = _text(node.this, inverter)
+        whole = time_text(node.this, inverter)
         pattern = _prefix_format(whole.pattern, length) if whole else ""
         return whole._replace(pattern=pattern) if whole and pattern else None
     if isinstance(node, exp.TimeToStr) and has_only(node, "this", "format"):
@@ -180,7 +182,7 @@ def _text(node: exp.Expr, inverter: Inverter) -> _Text | None:
     else:
         return None
     is_known = pattern == _ISO or pattern in ORDERED_FORMATS
-    return _Text(pattern, node.this) if is_known and inverter.kind(node.this) in TIMES else None
+    return TimeText(pattern, node.this) if is_known and inverter.kind(node.this) in TIMES else None
 
 
 def _prefix_format(pattern: str, length: int) -> str:

@@ -427,6 +427,20 @@ mysql | month | STR_TO_DATE(CONCAT(DATE_FORMAT($, '%Y-%m'), '-01'), '%Y-%m-%d')
 mysql | 15 minutes | DATE(CONVERT_TZ($, 'UTC', 'Asia/Kolkata'))
 mysql | 15 minutes | DATE(CONVERT_TZ($, '+00:00', '+05:45'))
 mysql | | CAST(UNIX_TIMESTAMP($) / 3600 AS SIGNED) * 3600
+duckdb | month | substring($::text, 1, 7)
+duckdb | day | left($::text, 10)
+duckdb | hour | substr(CAST($ AS VARCHAR), 1, 13) || ':00'
+duckdb | minute | left($::text, 16)
+duckdb | month | left(strftime($, '%Y%m%d'), 6)
+duckdb | 15 minutes | left(timezone('Asia/Kathmandu', $)::text, 10)
+duckdb | | left($::text, 19)
+duckdb | | left($::text, -3)
+duckdb | | substring($::text, 10)
+duckdb | | substring($::text, 12, 10)
+duckdb | | left(($ + INTERVAL 1 SECOND)::text, 10)
+UTC | month | substring($::text, 1, 7)
+Europe/Berlin | hour | left((tz AT TIME ZONE 'America/New_York')::text, 10)
+mysql | day | LEFT($, 10)
 """
 """The dialect or PostgreSQL's time zone, the coarsest grain that suffices, and a grouping key."""
 
@@ -455,13 +469,15 @@ def _translated(world: SpreadWorld, dialect: str, sql: str) -> str:
 
 @pytest.mark.parametrize("case", BUCKETS.strip().splitlines())
 def test_bucket_uses_the_coarsest_grain_that_is_right(grains: SpreadWorld, case: str) -> None:
-    dialect, grain, key = map(str.strip, case.split("|"))
+    dialect, grain, key = map(str.strip, case.split("|", 2))
     for one in {key.replace("$", "ts"), key.replace("$", "tz")}:
         sql = f"SELECT {one} AS k, count(*) AS n FROM events GROUP BY 1"
         plan = grains.plan(_translated(grains, dialect, sql))
         assert plan.datasets[0].rollup == (f"r{GRAINS.index(grain)}" if grain else ""), plan.sql
         if grain:
             _check(grains, plan)
+            (found,) = requirements_of(plan.sql, _with_route(grains, rollups=()).context)
+            assert [one.grain for one in found.requirement.dimensions] == [grain]
 
 
 @pytest.mark.parametrize(
