@@ -41,6 +41,8 @@ KEYS: Final = (
     "ts - to_microseconds(epoch_us(ts) % 3600000000)",
     "epoch_us(ts) - epoch_us(CAST(ts AS TIMESTAMP)) % 3600000000",
     "left(ts::text, 10)", "substring(ts::text, 1, 13)", "left(strftime(ts, '%Y-%m-%d %H:%M'), 13)",
+    "time_bucket(INTERVAL 1 DAY, ts::TIMESTAMPTZ, 'Europe/Berlin')",
+    "time_bucket(INTERVAL 1 DAY, ts::TIMESTAMPTZ, 'UTC')",
 )  # fmt: skip
 
 

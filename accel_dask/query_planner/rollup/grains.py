@@ -48,6 +48,7 @@ from accel_dask.sql.functions.table import EXTRACTIONS, TRUNCATIONS, names_of
 from accel_dask.sql.nodes import has_only
 from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import time_text
+from accel_dask.sql.time_zones import zone_names
 from accel_dask.sql.tree import called
 from accel_dask.sql.types import BIGINT, DOUBLE, NATIVE_TIMES, TIMESTAMP, TIMESTAMPTZ
 
@@ -83,6 +84,8 @@ _EXACT_IN_DOUBLE: Final = 4_102_444_800 * SECOND
 
 For earlier times, the rounding errors of two DOUBLE divisions cannot move a time to another bucket.
 """
+_BUCKET_ORIGIN: Final = 10_959 * DAY_MICROSECONDS
+"""2000-01-03, from which `time_bucket` counts by default."""
 _NANOSECOND: Final = Fraction(1, 1000)
 ERA: Final = 1461 * DAY_MICROSECONDS
 """Times are rounded to this length, so that one proof serves many statements."""
@@ -325,6 +328,10 @@ class BucketProof:
             return None
         months, length = width
         origin = node.args.get("unit")
+        if isinstance(origin, exp.Var):  # A string is a time zone, which sqlglot has capitalized.
+            if origin.name != "UTC" and not self._has_local_buckets(origin.name, time):
+                return None
+            origin = None
         if months:
             return self._rounded("month") if origin is None and not length else None
         # The default origin is a midnight.
@@ -332,6 +339,17 @@ class BucketProof:
             origin is None or assumed(self._names.parsed, origin, starts_bucket, self._grain)
         )
         return _CONSTANT if is_aligned else None
+
+    def _has_local_buckets(self, name: str, time: _Advancing) -> bool:
+        """Return whether the local times from which `time_bucket` counts all start a bucket.
+
+        Hours are counted from the origin, so the zone's offset at that time matters too. Before the
+        origin, DuckDB can split an hour if a clock change skips the next midnight.
+        """
+        zone = next((one for one in zone_names() if one.upper() == name), "")
+        origin = replace(time, range=(_BUCKET_ORIGIN, _BUCKET_ORIGIN))
+        is_later = time.range is not None and time.range[0] > _BUCKET_ORIGIN + DAY_MICROSECONDS
+        return is_later and all(self._in_zone(zone, one) for one in (time, origin))
 
     # Arithmetic
 

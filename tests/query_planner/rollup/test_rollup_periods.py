@@ -441,6 +441,16 @@ duckdb | | left(($ + INTERVAL 1 SECOND)::text, 10)
 UTC | month | substring($::text, 1, 7)
 Europe/Berlin | hour | left((tz AT TIME ZONE 'America/New_York')::text, 10)
 mysql | day | LEFT($, 10)
+duckdb | day | time_bucket(INTERVAL '1 DAY', tz, 'UTC')
+duckdb | month | time_bucket(INTERVAL 3 MONTH, tz, 'utc')
+duckdb | hour | time_bucket(INTERVAL '1 DAY', $::TIMESTAMPTZ, 'Europe/Berlin')::TIMESTAMP
+duckdb | hour | time_bucket(INTERVAL 1 MONTH, tz, 'America/New_York')
+duckdb | 5 minutes | time_bucket(INTERVAL 10 MINUTE, tz, 'Europe/Berlin')
+duckdb | 15 minutes | time_bucket(INTERVAL 7 DAY, tz, 'Asia/Kathmandu')
+duckdb | 15 minutes | time_bucket(INTERVAL 1 DAY, tz, 'Australia/Lord_Howe')
+duckdb | 15 minutes | time_bucket(INTERVAL 2 HOUR, tz, 'Pacific/Norfolk')
+duckdb | | time_bucket(INTERVAL 1 DAY, tz, 'IST')
+duckdb | | time_bucket(INTERVAL 30 SECOND, tz, 'UTC')
 """
 """The dialect or PostgreSQL's time zone, the coarsest grain that suffices, and a grouping key."""
 
@@ -489,6 +499,7 @@ def test_bucket_uses_the_coarsest_grain_that_is_right(grains: SpreadWorld, case:
         ("epoch_us(tz) // 3600000000", "1969-01-01", "2026-01-01"),
         ("epoch_us(tz) - epoch_us(tz) % 3600000000", "1969-01-01", "2026-01-01"),
         ("floor(epoch(tz) / 3600)", "2025-01-01", "9999-01-01"),
+        ("time_bucket(INTERVAL 1 DAY, tz, 'America/Havana')", "1997-01-01", "2026-01-01"),
     ],
 )
 def test_bucket_depends_on_the_range_of_the_data(
