@@ -43,6 +43,7 @@ KEYS: Final = (
     "left(ts::text, 10)", "substring(ts::text, 1, 13)", "left(strftime(ts, '%Y-%m-%d %H:%M'), 13)",
     "time_bucket(INTERVAL 1 DAY, ts::TIMESTAMPTZ, 'Europe/Berlin')",
     "time_bucket(INTERVAL 1 DAY, ts::TIMESTAMPTZ, 'UTC')",
+    "floor(minute(ts) / 60)", "minute(ts) // 30",
 )  # fmt: skip
 
 

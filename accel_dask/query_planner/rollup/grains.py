@@ -27,6 +27,7 @@ from sqlglot import exp
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, GRAINS, UNIFORM_GRAINS, serves
 from accel_dask.query_planner.rollup.boundaries import starts_bucket
 from accel_dask.query_planner.rollup.zones import is_zone_aligned
+from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.known_values import assumed
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
@@ -50,7 +51,7 @@ from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import time_text
 from accel_dask.sql.time_zones import zone_names
 from accel_dask.sql.tree import called
-from accel_dask.sql.types import BIGINT, DOUBLE, NATIVE_TIMES, TIMESTAMP, TIMESTAMPTZ
+from accel_dask.sql.types import BIGINT, DOUBLE, NATIVE_TIMES, TIMESTAMP, TIMESTAMPTZ, Type
 
 _TRUNCATED: Final = {
     **{grain: grain for grain in GRAINS},
@@ -86,6 +87,11 @@ For earlier times, the rounding errors of two DOUBLE divisions cannot move a tim
 """
 _BUCKET_ORIGIN: Final = 10_959 * DAY_MICROSECONDS
 """2000-01-03, from which `time_bucket` counts by default."""
+_MINUTE: Final = 60 * SECOND
+_SMALL: Final = 2**15
+"""A whole number below this limit, such as a minute, keeps its value in a cast."""
+_WHOLE_DECIMAL: Final = Type.of("DECIMAL(18,0)")
+"""The type of a date part in PostgreSQL's dialect."""
 _NANOSECOND: Final = Fraction(1, 1000)
 ERA: Final = 1461 * DAY_MICROSECONDS
 """Times are rounded to this length, so that one proof serves many statements."""
@@ -290,6 +296,8 @@ class BucketProof:
             return replace(time, form="double", unit=SECOND, roundings=1)
         if name == "epoch_us":
             return replace(time, form="integer")
+        if name == "minute" and self._grain != "minute" and serves(self._grain, "hour"):
+            return _Advancing("integer", (0, 60 * _MINUTE), unit=_MINUTE, step=_MINUTE)
         return self._rounded(_PARTS.get(name))
 
     def _cast(self, value: _Value, to: exp.DataType) -> _Value:
@@ -299,8 +307,13 @@ class BucketProof:
             if is_plain_type(to, DATE_TYPES):
                 return self._rounded("day")
             return value if is_plain_type(to, TIME_TYPES) else None
-        if to.this is exp.DType.DOUBLE:
+        bounds = None if value.roundings else _bounds(value)
+        is_small = bounds is not None and max(map(abs, bounds)) < _SMALL
+        # Like a DOUBLE, a DECIMAL has no integer division, and its quotient is a DOUBLE.
+        if to.this is exp.DType.DOUBLE or (is_small and declared_type(to) == _WHOLE_DECIMAL):
             return _as_double(value)
+        if is_small and is_plain_type(to, {exp.DType.INT}):
+            return replace(value, form="integer")
         return value if to.this is exp.DType.BIGINT and value.form == "integer" else None
 
     def _in_zone(self, zone: str, time: _Value) -> _Value:
@@ -532,9 +545,9 @@ def _as_double(number: _Advancing) -> _Advancing | None:
 
 
 def _quotient(number: _Advancing, divisor: int) -> _Advancing | None:
-    """Evaluate a division of doubles. Each second must start at a whole number, which is exact."""
+    """Evaluate a division of doubles. The dividend must be whole at the start of each second."""
     double = _as_double(number)
-    if double is None or SECOND % double.unit or double.roundings > 1:
+    if double is None or (double.roundings and SECOND % double.unit) or double.roundings > 1:
         return None
     return replace(double, unit=double.unit * divisor, roundings=double.roundings + 1)
 

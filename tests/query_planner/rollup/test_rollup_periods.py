@@ -451,6 +451,24 @@ duckdb | 15 minutes | time_bucket(INTERVAL 1 DAY, tz, 'Australia/Lord_Howe')
 duckdb | 15 minutes | time_bucket(INTERVAL 2 HOUR, tz, 'Pacific/Norfolk')
 duckdb | | time_bucket(INTERVAL 1 DAY, tz, 'IST')
 duckdb | | time_bucket(INTERVAL 30 SECOND, tz, 'UTC')
+UTC | 15 minutes | date_trunc('hour', $) + INTERVAL '30 minutes' * floor(extract(minute FROM $) / 30)
+UTC | 15 minutes | date_trunc('hour', $) + INTERVAL '15 minutes' * floor(extract(minute FROM $) / 15)
+UTC | 5 minutes | date_trunc('hour', $) + INTERVAL '10 minutes' * floor(extract(minute FROM $) / 10)
+UTC | 5 minutes | date_trunc('hour', $) + INTERVAL '5 minutes' * floor(date_part('minute', $) / 5)
+Asia/Kathmandu | 15 minutes | date_trunc('hour', $) + INTERVAL '30 minutes' * floor(extract(minute FROM $) / 30)
+UTC | 15 minutes | extract(minute FROM $)::int / 15
+mysql | 15 minutes | FLOOR(MINUTE($) / 15)
+duckdb | 15 minutes | date_trunc('hour', $) + INTERVAL '30 minutes' * floor(extract(minute FROM $) / 30)
+duckdb | 5 minutes | minute($) - minute($) % 20
+duckdb | 5 minutes | minute($ + INTERVAL 5 MINUTE) // 15
+duckdb | minute | floor(minute($) / 7)
+duckdb | minute | minute($) % 15
+duckdb | minute | minute($) < 20
+duckdb | minute | round(minute($) / 15)
+duckdb | minute | CAST(minute($) / 15 AS INTEGER)
+duckdb | minute | CAST(minute($) / 15 AS DECIMAL(18, 0))
+duckdb | minute | CAST(minute($) AS DECIMAL(18, 0)) // 15
+duckdb | minute | floor((minute($) + 1) / 15)
 """
 """The dialect or PostgreSQL's time zone, the coarsest grain that suffices, and a grouping key."""
 
