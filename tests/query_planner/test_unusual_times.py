@@ -44,6 +44,8 @@ KEYS: Final = (
     "time_bucket(INTERVAL 1 DAY, ts::TIMESTAMPTZ, 'Europe/Berlin')",
     "time_bucket(INTERVAL 1 DAY, ts::TIMESTAMPTZ, 'UTC')",
     "floor(minute(ts) / 60)", "minute(ts) // 30",
+    "date_diff('hour', TIMESTAMP '2024-02-11 10:07', ts)",
+    "date_diff('week', ts, DATE '2024-02-07')", "TRY_CAST(ts AS TIME) < '12:00'",
 )  # fmt: skip
 
 

@@ -25,7 +25,7 @@ from typing import Final, Literal
 from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, GRAINS, UNIFORM_GRAINS, serves
-from accel_dask.query_planner.rollup.boundaries import starts_bucket
+from accel_dask.query_planner.rollup.boundaries import bucket_start, starts_bucket
 from accel_dask.query_planner.rollup.zones import is_zone_aligned
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.known_values import assumed
@@ -41,6 +41,7 @@ from accel_dask.sql.constants import (
     Constant,
     constant_of,
     conversion_of,
+    instant,
     is_in_calendar,
     is_plain_type,
     unix_conversion_of,
@@ -57,6 +58,11 @@ _TRUNCATED: Final = {
     **{grain: grain for grain in GRAINS},
     **dict.fromkeys(["decade", "century", "millennium"], "year"),
 }
+_DIFFERENCES: Final = {**_TRUNCATED, "week": "day", "quarter": "month"}
+"""The grain that each unit of `date_diff` needs.
+
+It counts weeks as seven days from any weekday, and its quarters are shifted in negative years.
+"""
 _PARTS: Final = {
     "minute": "minute",
     "hour": "hour",
@@ -212,7 +218,8 @@ class BucketProof:
             return self._folded(node)
         if any(isinstance(value, _Congruent) for value in values):
             return _congruence(node, *values)
-        return self._prefix(node) if None in values else self._apply(node)
+        is_known = None not in values
+        return self._apply(node) if is_known else self._prefix(node) or self._time_of_day_test(node)
 
     def _apply(self, node: exp.Expr) -> _Value:
         """Evaluate an operator or function call that has an `_Advancing` operand."""
@@ -250,6 +257,8 @@ class BucketProof:
         if isinstance(node, exp.DayOfWeek):  # also the node of `extract(dow FROM ...)`
             name = "dow"
         value, *others = (one for one in map(self._of, arguments) if isinstance(one, _Advancing))
+        if name in names_of("date_diff") and value.form == "time" and not others:
+            return self._rounded(_DIFFERENCES.get(unit))
         if others or len(arguments) > 2:
             return None
         if len(arguments) == 1:
@@ -501,6 +510,19 @@ class BucketProof:
         is_strict = isinstance(node, exp.LT | exp.GT)
         return None if is_less is None else _Constant(int(is_less == is_strict))
 
+    def _time_of_day_test(self, node: exp.Expr) -> _Value:
+        """Evaluate `ts::TIME >= x` or `ts::TIME < x`, which is constant if `x` starts a bucket."""
+        if not isinstance(node, exp.LT | exp.LTE | exp.GT | exp.GTE):
+            return None
+        sides = [node.this.unnest(), node.expression.unnest()]
+        left, right = sides if isinstance(node, exp.LT | exp.GTE) else sides[::-1]
+        time = self._of(left.this) if _is_time_of_day(left) else None
+        if getattr(time, "form", "") != "time" or self._grain not in UNIFORM_GRAINS:
+            return None
+        limit = right.this if _is_time_of_day(right) else right
+        is_aligned = assumed(self._names.parsed, limit, _starts_bucket_of_day, self._grain)
+        return _CONSTANT if is_aligned else None
+
     def _is_less(self, left: exp.Expr, right: exp.Expr) -> bool | None:
         """Return whether `left` is less than `right`, or None if that depends on the row."""
         first, second = _bounds(self._of(left)), _bounds(self._of(right))
@@ -597,6 +619,16 @@ def _bounds(value: _Value) -> tuple[Fraction, Fraction] | None:
 
 def _widened(times: TimeRange | None, by: int) -> TimeRange | None:
     return None if times is None else (times[0] - by, times[1] + by)
+
+
+def _is_time_of_day(node: exp.Expr) -> bool:
+    return isinstance(node, exp.Cast) and is_plain_type(node.to, {exp.DType.TIME})
+
+
+def _starts_bucket_of_day(time: Constant, grain: str) -> bool:
+    """Return whether a string such as '07:00' is a time of day at which a bucket starts."""
+    at = instant(f"1970-01-01 {time.value}") if time.kind == "string" else None
+    return at is not None and bucket_start(at, grain) == at
 
 
 def _truth(value: Constant) -> Constant | None:

@@ -340,6 +340,19 @@ def test_compilation_serves_other_periods(worlds: list[SpreadWorld], form: str) 
         assert len(compiling) < ROUNDS * 0.3
 
 
+@pytest.mark.parametrize("limit", ["'{}'", "TIME '{}'"])
+def test_cached_match_is_not_reused_for_another_time_of_day(
+    grains: SpreadWorld, limit: str
+) -> None:
+    form = f"SELECT sum(x) AS s FROM events WHERE ts::time >= {limit} AND kind = 1"
+    cache = StatementCache()
+    cases = {"07:00": "r3", "07:30": "r2", "09:00": "r3", "07:00:00.5": "", "07:01": "r0"}
+    for time, rollup in cases.items():
+        plan = plan_query(form.format(time), grains.context, cache)
+        assert plan.datasets[0].rollup == rollup
+        _check(grains, plan)
+
+
 def test_cached_match_is_not_reused_for_shards_of_another_era(grains: SpreadWorld) -> None:
     shards = grains.context.routing.datasets[EVENTS].shards
     stats = (ColumnStats(name="ts", lower="1960-01-01 00:00:00", upper="2025-03-31 00:00:00"),)
@@ -469,6 +482,25 @@ duckdb | minute | CAST(minute($) / 15 AS INTEGER)
 duckdb | minute | CAST(minute($) / 15 AS DECIMAL(18, 0))
 duckdb | minute | CAST(minute($) AS DECIMAL(18, 0)) // 15
 duckdb | minute | floor((minute($) + 1) / 15)
+duckdb | month | date_diff('month', DATE '2025-01-15', $)
+duckdb | month | datediff('quarter', $, TIMESTAMP '2030-01-15 10:07')
+duckdb | day | date_diff('week', DATE '2025-01-15', $)
+duckdb | day | date_diff('day', $, TIMESTAMPTZ '2025-04-01 10:07')
+duckdb | hour | date_diff('hour', TIMESTAMP '2025-04-01 10:07', $)
+duckdb | 15 minutes | date_diff('day', DATE '2025-01-15', timezone('Asia/Kolkata', $))
+duckdb | | date_diff('second', DATE '2025-01-15', $)
+duckdb | | date_sub('day', TIMESTAMP '2025-01-15 10:07:01', $)
+duckdb | hour | ts::time >= '07:00' AND ts::time < TIME '10:00:00'
+duckdb | 15 minutes | '07:30' <= ts::time
+duckdb | | ts::time >= '07:00:01'
+duckdb | | ts::time > '07:00'
+duckdb | | ts::time <= '07:00'
+duckdb | | '07:00' >= ts::time
+duckdb | | ts::time BETWEEN '07:00' AND '10:00'
+UTC | hour | $::time >= '07:00' AND $::time < '10:00'
+Europe/Berlin | hour | tz::time < '02:00'
+Asia/Kathmandu | 15 minutes | tz::time < '10:00'
+mysql | hour | TIME($) >= '07:00'
 """
 """The dialect or PostgreSQL's time zone, the coarsest grain that suffices, and a grouping key."""
 
