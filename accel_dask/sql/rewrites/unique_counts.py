@@ -25,7 +25,7 @@ from accel_dask.sql.calls import (
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.folding import results_of
 from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
-from accel_dask.sql.nodes import clauses_of, conditions_of, is_cast, unparenthesized
+from accel_dask.sql.nodes import clauses_of, conditions_of, equated, is_cast
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, span_of
 
@@ -90,9 +90,9 @@ def _equated(join: exp.Expr, scope: SelectScope, number: int) -> Iterator[Column
         types = [one.columns[name].type for one in (*earlier, own) if name in one.columns]
         if name in own.columns and len({*map(kind_of, types)}) == 1:
             yield _column((own, name), own, names)
-    for condition in conditions_of(join):
-        sides = [*map(unparenthesized, condition.iter_expressions())]
-        for key, value in (sides, sides[::-1]) if type(condition) is exp.EQ else ():
+    for left, right, matches_nulls in filter(None, map(equated, conditions_of(join))):
+        # A unique column can have several NULLs.
+        for key, value in () if matches_nulls else ((left, right), (right, left)):
             inputs = map(names.bindings.find, value.find_all(exp.Column))
             if (
                 kind_of(names.type_of(key)) == kind_of(names.type_of(value))

@@ -111,6 +111,7 @@ def test_join_that_can_repeat_rows_keeps_distinct(gateway: PlanningGateway) -> N
         "tags x ON x.tag = x.tag + o.product - 1",
         "tags x ON o.id = x.product",
         "tags x ON x.tag >= o.product",
+        "orders x ON x.sparse IS NOT DISTINCT FROM o.product",
         "tags x ON x.tag = o.product OR x.tag = 1",
         "tags x ON x.tag // 2 = o.product",
         "(SELECT product AS tag FROM tags) x ON x.tag = o.product",
