@@ -22,6 +22,7 @@ from accel_dask.sql.constants import Evaluator, evaluator
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, rewritten, with_shared_times
 from accel_dask.sql.frontends.duckdb.statement import Statement
+from accel_dask.sql.rewrites.aliases import alias_edits
 from accel_dask.sql.rewrites.constant_columns import constant_edits, parameterized_constants
 from accel_dask.sql.rewrites.enum_order import with_enum_order
 from accel_dask.sql.rewrites.implied_periods import period_edits
@@ -61,7 +62,7 @@ def bound_statement(
         # This rewrite cannot be skipped, so its result can be as long as an executor accepts.
         parsed = rewritten(names.parsed, edits, tenant, quota, max_bytes=8 * MAX_TEXT_BYTES)
         names = bound(parsed, routes, has_definitions=has_definitions)
-    names = _optimized(names, constant_edits, context)
+    names = _optimized(_optimized(names, alias_edits, context), constant_edits, context)
     return _optimized(pulled_up(names, tenant, quota, context.routing), period_edits, context)
 
 

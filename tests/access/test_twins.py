@@ -88,7 +88,7 @@ REWRITES = {
     "distribute/disjoint: groups that lie on one executor": r"complete results of",
     "distribute/exchanges: gathered rows": r"rows of acme\.spread",
     "distribute/computed: a subquery for all executors": r"step input_\d+: a subquery",
-    "distribute/aliases: an alias in WHERE": r"WHERE \(fee \+ 1\) > ",
+    "rewrites/aliases: an alias in WHERE": r"WHERE \(fee \+ 1\) > ",
     "distribute/limits: a limit without an order": r"complete after any",
     "distribute/samples: a distributed sample": r"random\(\) AS sample_",
     "distribute/summaries: SUMMARIZE as aggregates": r"AS summarized",
@@ -269,7 +269,7 @@ def test_twins_agree_on_statements_in_several_rounds(twins: Twins) -> None:
             site.set_quota()
     assert not findings.differences
     applied = {name.partition(":")[0] for name, _ in findings.rewrites}
-    assert applied >= {"distribute/computed", "distribute/aliases"}
+    assert applied >= {"distribute/computed", "rewrites/aliases"}
 
 
 def test_twins_agree_on_periods_of_small_tables(twins: Twins) -> None:

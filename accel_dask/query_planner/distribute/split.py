@@ -13,7 +13,6 @@ from accel_dask.errors import QueryError
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.distribute.aliases import alias_edits
 from accel_dask.query_planner.distribute.period_literals import period_edits
 from accel_dask.query_planner.distribute.ranges import range_edits
 from accel_dask.query_planner.distribute.sorts import sort_edits
@@ -156,11 +155,10 @@ def with_edits_applied(
 def distributable(names: Names, context: PlanContext) -> Names:
     """Return an equivalent statement in which more operations can run on each executor."""
     routes = [scan.route for scan in names.scans.values()]
-    for edits_of in (alias_edits, summary_edits):
-        if edits := [*edits_of(names)]:
-            with suppress(QueryError):  # The longer statement can exceed a limit of the gate.
-                edited = with_edits_applied(names, edits, routes, context)
-                names = edited if len(edited.parsed.series) == len(names.parsed.series) else names
+    if edits := [*summary_edits(names)]:
+        with suppress(QueryError):  # The longer statement can exceed a limit of the gate.
+            edited = with_edits_applied(names, edits, routes, context)
+            names = edited if len(edited.parsed.series) == len(names.parsed.series) else names
     return names
 
 

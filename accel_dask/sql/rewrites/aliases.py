@@ -1,7 +1,7 @@
 """Replaces aliases in WHERE and in the select list with the expressions that they name.
 
-DuckDB accepts `SELECT a + 1 AS b, b * 2 FROM t WHERE b > 0`. The query that an executor runs for
-such a SELECT has another select list, so the alias would mean nothing there.
+DuckDB accepts `SELECT a + 1 AS b, b * 2 FROM t WHERE b > 0`. Pruning and rollups need the columns
+behind such an alias, and the query that an executor runs can have another select list.
 """
 
 from __future__ import annotations
