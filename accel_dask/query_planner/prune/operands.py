@@ -99,7 +99,7 @@ def _exactly_cast(inner: Operand, to: Type) -> Operand | None:
 
 def _formatted_number(text: Operand) -> Operand | None:
     """Return the operand for the number in a string such as `strftime(t, '%Y%m')`."""
-    match text.steps:
+    match [*filter(IF_FINITE.__ne__, text.steps)]:
         case (*time, ("format", pattern)) if pattern in NUMBERINGS:
             return text._replace(steps=(*time, ("number", pattern), IF_FINITE))
     return None

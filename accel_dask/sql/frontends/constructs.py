@@ -82,6 +82,12 @@ class Now(Sql):
     __slots__ = ()
 
 
+class Digits(Sql):
+    """A string that has only digits and signs, such as the date key `to_char(day, 'YYYYMMDD')`."""
+
+    __slots__ = ()
+
+
 def contains(sql: str, *constructs: type[Sql]) -> bool:
     """Return whether `sql` or one of its parts is one of `constructs`."""
     return any(issubclass(kind, constructs) for kind in part_types(sql))

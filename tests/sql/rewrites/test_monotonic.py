@@ -313,6 +313,7 @@ def gateway() -> Iterator[PlanningGateway]:
         ("duckdb postgres", "left(started::text, 10) >= '2024-04-19'"),
         ("duckdb postgres", "started::text >= '2024-04-19 10:30'"),
         ("postgres", "to_char(started, 'YYYY-MM-DD') >= to_char(current_date - 1, 'YYYY-MM-DD')"),
+        ("postgres", "to_char(started, 'YYYYMMDD')::int >= to_char(now(), 'YYYYMMDD')::int - 1"),
         ("mysql", "started LIKE '2024-04-19%' OR started LIKE '2024-04-20%'"),
         ("duckdb postgres", "started >= '2024-04-19T10:30:00.000Z'"),
         ("duckdb postgres", "started >= to_timestamp(1713500000123 / 1000.0)"),
@@ -341,6 +342,31 @@ def test_period_prunes_and_reads_a_rollup(
         sql = f"SELECT service, count(*) AS n FROM requests WHERE {condition} GROUP BY service"
         (used,) = gateway.plan(sql, dialect).datasets
         assert (used.rollup, used.shards) == ("hourly", 2), dialect
+
+
+@pytest.mark.parametrize(
+    ("dialect", "key"),
+    [
+        ("duckdb", "strftime(current_date - 1, '%Y%m%d')::int"),
+        ("postgres", "to_char(current_date - 1, 'YYYYMMDD')::int"),
+        ("mysql", "DATE_FORMAT(CURDATE() - INTERVAL 1 DAY, '%Y%m%d')"),
+    ],
+)
+def test_date_key_of_the_clock_prunes(dialect: str, key: str) -> None:
+    tables = {"visits": ("SELECT 20240417 + i AS key FROM range(4) t(i)", "key")}
+    with planning_gateway(1, {}, tables=tables, replicated=set()) as gateway:
+        plan = gateway.plan(f"SELECT count(*) FROM visits v WHERE v.key >= {key}", dialect)
+        assert (plan.datasets[0].shards, gateway.world.relation(plan).fetchall()) == (2, [(2,)])
+
+
+@pytest.mark.parametrize("day", ["started::DATE", "strftime(started, '%Y-%m-%d')"])
+def test_period_on_an_alias_prunes_and_reads_a_rollup(gateway: PlanningGateway, day: str) -> None:
+    sql = f"SELECT {day} AS d, count(*) AS n, n * 2 FROM requests WHERE d >= '2024-04-19' GROUP BY ALL"
+    plan = gateway.plan(sql)
+    assert (plan.datasets[0].rollup, plan.datasets[0].shards) == ("hourly", 2)
+    found, expected = gateway.world.relation(plan), gateway.world.plain.sql(sql)
+    assert found.columns == expected.columns
+    assert sorted(found.fetchall()) == sorted(expected.fetchall())
 
 
 def test_expression_that_is_a_dimension_keeps_its_rollup() -> None:

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.sql.compose import Number, Sql, number, string
-from accel_dask.sql.frontends.constructs import Reference
+from accel_dask.sql.frontends.constructs import Digits, Reference
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
 from accel_dask.sql.frontends.postgres.syntax.tree import TypeName
@@ -515,7 +515,8 @@ def _to_number(_: Context, value: Value, to: PgType) -> Value | None:
         return _to_numeric(value)
     if to in types.INTEGERS and source == types.INEXACT:
         value = to_decimal(value, types.NUMERIC)
-    if to in types.INTEGERS and source.category == "S":  # DuckDB would round '1.5'
+    # DuckDB would round '1.5'.
+    if to in types.INTEGERS and source.category == "S" and not isinstance(value.sql, Digits):
         is_wrong = "regexp_matches({0}, '[^-+0-9[:space:]]')"
         checked = raising(is_wrong, f"invalid input syntax for type {to}", cast("{0}", to))
         paths = {"NOT ({0} GLOB '*[!0-9]*')": cast("{0}", to)}

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.sql.compose import Sql, String, joined, listed, string, walk
-from accel_dask.sql.frontends.constructs import Now, Reference, contains
+from accel_dask.sql.frontends.constructs import Digits, Now, Reference, contains
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.literals import unit_name, zone_name
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
@@ -344,7 +344,9 @@ def _to_char(context: Context, value: Value, pattern: Value) -> Value:
         else:
             pieces += (_formatted(found, local.sql) for found in run)
     whole = Sql("concat({})", listed(pieces)) if pieces[1:] or not is_plain else pieces[0]
-    return composed("CASE WHEN isfinite({0}) THEN {whole} END", types.TEXT, local, whole=whole)
+    found = composed("CASE WHEN isfinite({0}) THEN {whole} END", types.TEXT, local, whole=whole)
+    is_number = all(_layout(one) in _DIGIT_CODES.values() for one in _FORMAT.finditer(text))
+    return replace(found, sql=Digits("{}", found.sql)) if is_number else found
 
 
 def _strftime(moment: str, layout: str) -> str:
