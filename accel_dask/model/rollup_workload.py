@@ -84,6 +84,15 @@ class RollupRequirement:
         """Whether the SQL is too long for an automatic rollup."""
         return self.entries > _MAX_ENTRIES or max(self._lengths(), default=0) > _ENTRY_BYTES
 
+    def by_months(self) -> RollupRequirement:
+        """Return the requirement with monthly buckets for its `monthly` columns."""
+        dimensions = frozenset(
+            replace(one, grain="month") if one.column in self.monthly else one
+            for one in self.dimensions
+        )
+        periods = self.periods | self.monthly
+        return replace(self, dimensions=dimensions, periods=periods, monthly=frozenset())
+
     def _lengths(self) -> list[int]:
         return [len(str(part).encode()) for part in (*self.dimensions, *self.measures)]
 

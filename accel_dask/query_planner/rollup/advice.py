@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import reduce
+from functools import partial, reduce
 from typing import NamedTuple
 
 from accel_dask.errors import AccelError
@@ -120,12 +120,7 @@ class _Table:
 
     def with_best_counts(self, replan: Replan) -> _Table:
         """Replace the required dictionaries with dimensions, unless those would be too large."""
-        route, required = self.route, self.required
-
-        def is_read(one: RollupRequirement) -> bool:
-            new, share = _declaration(route, one, ()), estimated_share(route, one)
-            return not refusal_of(self.plan, self.number, route, new, share, replan)
-
+        route, required, is_read = self.route, self.required, partial(self._is_read, replan=replan)
         plain = reduce(without_bitmap, with_dictionary(required.measures), required)
         inputs = {
             Dimension(column.value)
@@ -136,6 +131,10 @@ class _Table:
         is_local = len(route.shards) <= MAX_DICTIONARY_SHARDS and not route.cold_shards
         is_needed = inputs and is_local and (share > MAX_ESTIMATED_FRACTION or not is_read(plain))
         return self if is_needed and is_read(required) else replace(self, required=plain)
+
+    def _is_read(self, rollup: RollupRequirement, replan: Replan) -> bool:
+        new, share = _declaration(self.route, rollup, ()), estimated_share(self.route, rollup)
+        return not refusal_of(self.plan, self.number, self.route, new, share, replan)
 
     def why_missing(self, replan: Replan) -> str:
         """Return the reason, followed by the remedy."""
@@ -162,6 +161,8 @@ class _Table:
                 return f"{miss.rollup or one.name} fits but {miss.reason}; {self._remedy(miss)}"
         share = estimated_share(route, self.required)
         if refusal := refusal_of(self.plan, self.number, route, new, share, replan):
+            if self.required.monthly and self._is_read(months := self.required.by_months(), replan):
+                return replace(self, required=months).why_missing(replan)
             size = f" of about {share * _rows(route):,.0f} rows"
             return (
                 f"a rollup{size if refusal.closeness == TOO_LARGE else ''}{self._by()} would fit "

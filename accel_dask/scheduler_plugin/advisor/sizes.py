@@ -158,14 +158,11 @@ class Sizes:
                     for shard in self.profiles
                 ):
                     dimensions = dimensions - {one} | columns
-        monthly, periods = requirement.monthly, requirement.periods
-        if monthly and not self._is_small(dimensions):
-            months = frozenset(
-                replace(one, grain="month") if one.column in monthly else one for one in dimensions
-            )
-            if self._is_small(months):
-                dimensions, periods = months, periods | monthly
-        return replace(requirement, dimensions=dimensions, periods=periods, monthly=frozenset())
+        requirement = replace(requirement, dimensions=dimensions)
+        if requirement.monthly and not self._is_small(dimensions):
+            months = requirement.by_months()
+            requirement = months if self._is_small(months.dimensions) else requirement
+        return replace(requirement, monthly=frozenset())
 
     def _is_small(self, dimensions: frozenset[Dimension]) -> bool:
         return self.fraction(dimensions) <= MAX_ESTIMATED_FRACTION

@@ -139,6 +139,12 @@ def test_no_rollup_is_suggested_that_the_planner_would_refuse(sql: str, named: s
     assert "accel-dask" not in sentence
 
 
+def test_months_are_suggested_if_days_would_be_too_many() -> None:
+    sql = "select kind, sum(x) from events where ts >= '2025-01-01' group by 1"
+    assert "date_trunc('day', ts)" in with_distinct(sql, kind=10)
+    assert "date_trunc('month', ts)" in with_distinct(sql, kind=200_000)
+
+
 def test_a_rollup_that_is_too_large_gets_a_remedy_for_its_size() -> None:
     sql = "select quantile_cont(x, [0.1, 0.5, 0.9]) q from events where ts >= '2025-01-03'"
     exact = with_distinct(sql, "exact: date_trunc('day', ts), x; count(*)", x=10_000)
