@@ -34,6 +34,7 @@ from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 from accel_dask.sql.nodes import (
     bare,
     clauses_of,
+    conjuncts_of,
     has_only,
     is_read_as_set,
     opaque_part,
@@ -265,8 +266,8 @@ def _edits(
     if found is None or len(found.values) != len(source.output.columns):
         raise Unsafe
     values = dict(_values(found, source, select, names))
-    if is_optional:  # An expression might not be NULL in a row that the join has added.
-        values = {name: value for name, value in values.items() if source.columns[name].copy_of}
+    if on:
+        values = dict(_null_if_padded(values, source, on, names))
     changed = {*source.columns, *(name for one in inputs for name in one.columns)}
     if is_join:
         changed.update(one.name for one in inputs)
@@ -311,6 +312,19 @@ def _left_join_condition(node: exp.Expr) -> exp.Expr | None:
     join = node.parent
     is_left = isinstance(join, exp.Join) and join.side == "LEFT" and join.kind in {"", "OUTER"}
     return join.args.get("on") if join and is_left else None
+
+
+def _null_if_padded(
+    values: Mapping[str, str], source: Source, on: exp.Expr, names: Names
+) -> Iterator[tuple[str, str]]:
+    """Yield those `values` that are, or can be made, NULL in the rows that a left join adds."""
+    copies = {name: value for name, value in values.items() if source.columns[name].copy_of}
+    yield from copies.items()
+    pairs = filter(None, map(names.equated_columns, conjuncts_of(on)))
+    keys = (key for *both, matches_nulls in pairs if not matches_nulls for key in both)
+    if key := next((copies[n] for owner, n in keys if owner is source and n in copies), None):
+        for name in values.keys() - copies.keys():
+            yield name, Sql("(CASE WHEN {} IS NOT NULL THEN {} END)", key, values[name])
 
 
 def _values(

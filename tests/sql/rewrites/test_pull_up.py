@@ -45,6 +45,8 @@ GRAMMAR = {
         "u JOIN ({inner}) s ON u.d = s.b", "u LEFT JOIN ({inner}) s ON u.d = s.b",
         "u LEFT JOIN ({inner}) s ON s.b = d OR s.a = 1", "u FULL JOIN ({inner}) s ON u.d = s.b",
         "u LEFT JOIN ({inner}) s ON s.b = d RIGHT JOIN u v ON v.a = s.a",
+        "u LEFT JOIN ({inner}) s ON u.a = s.a AND s.b > d",
+        "t v LEFT JOIN ({inner}) s ON v.b IS NOT DISTINCT FROM s.b",
     ),
     "in": ("IN", "NOT IN", "> ANY"),
     "cte": ("t", "u", "v", "v"),
@@ -158,6 +160,16 @@ def test_random_statements_give_duckdbs_results(
 )
 def test_subquery_is_not_pulled_up(world: SpreadWorld, sql: str) -> None:
     assert selects(world, sql) == sql.count("SELECT")
+
+
+@pytest.mark.parametrize(("operator", "count"), [("=", 1), ("IS NOT DISTINCT FROM", 2), ("<>", 2)])
+def test_expression_of_a_left_join_is_null_without_a_match(
+    world: SpreadWorld, operator: str, count: int
+) -> None:
+    labels = "SELECT b, CASE WHEN c > 2 THEN 'high' ELSE 'low' END AS label FROM t"
+    sql = f"SELECT label, count(*) FROM u LEFT JOIN ({labels}) s ON u.a {operator} s.b GROUP BY 1"
+    assert selects(world, sql) == count
+    assert result(world.relation(world.plan(sql))) == result(world.plain.sql(sql))
 
 
 def test_parameters_keep_their_numbers(world: SpreadWorld) -> None:
