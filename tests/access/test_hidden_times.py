@@ -91,6 +91,12 @@ def test_condition_becomes_a_range_without_the_hidden_time(twins: Twins, conditi
     assert has_range(twins[::2], COUNT + condition)
 
 
+def test_shifted_method_call_gets_a_barrier(twins: Twins) -> None:
+    query = authorized(twins[0], COUNT + "day.add(ward::TEXT::INT) + INTERVAL 1 DAY > now()")
+    assert query.authorization
+    assert query.authorization.has_barrier
+
+
 LIMITS: dict[str, tuple[int, Callable[[str, int], str]]] = {
     "nesting": (MAX_NESTING, lambda x, n: f"{'(' * n}{x}{')' * n}"),
     "names": (MAX_NESTING, lambda x, n: f"EXISTS (SELECT {'1 AS case, ' * n}1) AND {x}"),

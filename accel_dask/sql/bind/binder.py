@@ -158,7 +158,14 @@ class Bindings(NamedTuple):
     """
 
     def find(self, column: exp.Expr) -> Key | None:
-        """Return the source column that `column` refers to, or None if that is uncertain."""
+        """Return the source column that `column` refers to, or None if that is uncertain.
+
+        Also return None for a call such as `x.lower()`, although it stands for `x` in `columns`.
+        """
+        return None if type(column) is exp.Dot else self.find_read(column)
+
+    def find_read(self, column: exp.Expr) -> Key | None:
+        """Like `find`, but return the column `x` for a call such as `x.lower()`."""
         known = self.columns.get(id(column))
         return known[1].find(known[0]) if known is not None else None
 

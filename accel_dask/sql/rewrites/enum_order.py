@@ -266,7 +266,7 @@ class _Casts(Inference):
     def _column(self, node: exp.Expr) -> Type:
         if found := self._bindings.type_of(node):
             return super()._column(node) or found
-        key, name = self._bindings.find(node), folded(node.name)
+        key, name = self._bindings.find_read(node), folded(node.name)
         column = key[0].columns.get(key[1]) if key is not None else None
         if column is not None and column.expressions:
             return self.of_columns([column])

@@ -110,6 +110,9 @@ def test_statement_on_the_key_transfers_no_table_rows(world: SpreadWorld, sql: s
         "SELECT count(*), sum(b.v) FROM visits ASOF LEFT JOIN plans b USING (k)",
         "SELECT count(*) FROM (SELECT DISTINCT ON (k) j AS k FROM visits)",
         "SELECT count(*) FROM visits a JOIN orders b ON a.k::BOOLEAN = b.k::BOOLEAN",
+        "SELECT k.sign() AS s, count(*) FROM visits GROUP BY 1",
+        "SELECT count(*) OVER (PARTITION BY k.sign()) AS n FROM visits",
+        "SELECT count(*) FROM (SELECT k AS x FROM users) WHERE EXISTS (FROM orders WHERE k.add(1) = x)",  # noqa: E501
         """SELECT count(*) FROM visits a LEFT JOIN users u ON a.k = u.k
         JOIN orders b ON u.k IS NOT DISTINCT FROM b.k""",
         """SELECT count(*) FROM kinds r LEFT JOIN visits a ON r.k = a.k

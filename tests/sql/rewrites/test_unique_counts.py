@@ -81,6 +81,7 @@ def test_count_of_a_key_reads_a_rollup(gateway: PlanningGateway, dialect: str, s
         ("CASE WHEN product = 1 THEN id WHEN product = 2 THEN NULL ELSE id END", True),
         ("CASE WHEN product = 1 THEN id ELSE NULL::FLOAT END", False),
         *[(one, False) for one in ("per_shard", "pairs", "touching", "id // 2", "o")],
+        ("id.sign()", False),
         ("CASE WHEN product = 1 THEN id ELSE 0 END", False),
         ("CASE WHEN product = 1 THEN id ELSE sparse END", False),
     ],
@@ -114,6 +115,7 @@ def test_join_that_can_repeat_rows_keeps_distinct(gateway: PlanningGateway) -> N
         "orders x ON x.sparse IS NOT DISTINCT FROM o.product",
         "tags x ON x.tag = o.product OR x.tag = 1",
         "tags x ON x.tag // 2 = o.product",
+        "tags x ON tag.sign() = o.product",
         "(SELECT product AS tag FROM tags) x ON x.tag = o.product",
         "products x ON o.product = x.product JOIN tags y ON y.product = x.product",
     ]
