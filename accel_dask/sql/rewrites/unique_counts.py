@@ -24,7 +24,7 @@ from accel_dask.sql.calls import (
 )
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.folding import results_of
-from accel_dask.sql.functions.table import RANDOM_FUNCTIONS
+from accel_dask.sql.functions.table import CLOCK_WORDS, RANDOM_FUNCTIONS
 from accel_dask.sql.nodes import clauses_of, conditions_of, equated, is_cast
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, span_of
@@ -86,6 +86,9 @@ def _equated(join: exp.Expr, scope: SelectScope, number: int) -> Iterator[Column
     A comparison with another kind of type does not count, because a cast can make two keys equal.
     """
     names, earlier, own = scope.names, scope.sources[:number], scope.sources[number]
+    # These words can read a column without a column node, as does the receiver in `x.f()`.
+    if not CLOCK_WORDS.isdisjoint(own.columns):
+        return
     for name in (folded(one.name) for one in join.args.get("using") or ()):
         types = [one.columns[name].type for one in (*earlier, own) if name in one.columns]
         if name in own.columns and len({*map(kind_of, types)}) == 1:
@@ -97,7 +100,7 @@ def _equated(join: exp.Expr, scope: SelectScope, number: int) -> Iterator[Column
             if (
                 kind_of(names.type_of(key)) == kind_of(names.type_of(value))
                 and all(one and one[0] in earlier for one in inputs)
-                and not (runs_subquery(value) or value.find(exp.Collate))
+                and not (runs_subquery(value) or value.find(exp.Collate, exp.Dot))
             ):
                 yield _column(names.bindings.find(key), own, names)
 

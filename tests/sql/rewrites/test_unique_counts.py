@@ -27,6 +27,7 @@ ORDERS = """SELECT i AS id, i // 20 AS part, nullif(i % 9, 8)::INTEGER AS produc
 """Only `id`, `sparse` and `name` are unique. `touching` repeats one value in the next shard."""
 TAGS = """SELECT (i % 5)::INTEGER AS product, i::INTEGER AS tag, ['1', '01', '001'][i % 3 + 1]
     || repeat(' ', i // 3) AS code FROM range(12) t(i)"""
+DAYS = """SELECT DATE '2024-01-01' + i::INTEGER AS "current_date" FROM range(3) t(i)"""
 GRANTS = {
     "clerk": Grant(table="sales", where="region = 'east'"),
     "masked": Grant(table="sales", masks=(Mask(column="id", expression="id // 2"),)),
@@ -36,8 +37,8 @@ GRANTS = {
 @pytest.fixture(scope="module", params=[1, 2], ids=["one host", "two hosts"])
 def gateway(request: pytest.FixtureRequest) -> Iterator[PlanningGateway]:
     roles = [Role(tenant=ACME, name=name, grants=(grant,)) for name, grant in GRANTS.items()]
-    tables = TABLES | {"orders": (ORDERS, "part"), "tags": (TAGS, "0")}
-    access, replicated = TenantAccess.of(roles, []), {"products", "tags"}
+    tables = TABLES | {"orders": (ORDERS, "part"), "tags": (TAGS, "0"), "days": (DAYS, "0")}
+    access, replicated = TenantAccess.of(roles, []), {"products", "tags", "days"}
     with planning_gateway(
         request.param, ROLLUPS, access, tables=tables, replicated=replicated
     ) as found:
@@ -116,6 +117,9 @@ def test_join_that_can_repeat_rows_keeps_distinct(gateway: PlanningGateway) -> N
         "tags x ON x.tag = o.product OR x.tag = 1",
         "tags x ON x.tag // 2 = o.product",
         "tags x ON tag.sign() = o.product",
+        "tags x ON x.tag = x.tag.abs()::INTEGER",
+        "tags x ON x.tag = [tag].list_max()::INTEGER",
+        "days x ON x.current_date = current_date::DATE",
         "(SELECT product AS tag FROM tags) x ON x.tag = o.product",
         "products x ON o.product = x.product JOIN tags y ON y.product = x.product",
     ]
