@@ -27,6 +27,7 @@ from accel_dask.sql.folding import results_of
 from accel_dask.sql.functions.table import CLOCK_WORDS, RANDOM_FUNCTIONS
 from accel_dask.sql.nodes import clauses_of, conditions_of, equated, is_cast
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.rewrites.inlining import outer_sort_keys
 from accel_dask.sql.tree import Edit, span_of
 
 Column = tuple[int, int]
@@ -48,6 +49,9 @@ def unique_counts(names: Names) -> Iterator[UniqueCount]:
         return
     text = SplicedText(parsed, ())
     for select in parsed.find_all(exp.Select):
+        # DuckDB matches the sort keys of a UNION with the expressions of its branches.
+        if any(id(key) not in names.bindings.item_names for key in outer_sort_keys(select)):
+            continue
         scope = SelectScope(select, names)
         parts = clauses_of(select, "expressions", "having", "qualify", "order")
         for count in (without_filter(call) for part in parts for call in calls_in(part)):

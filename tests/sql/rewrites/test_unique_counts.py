@@ -147,6 +147,12 @@ def test_other_sources_keep_distinct(gateway: PlanningGateway, sql: str) -> None
     assert not is_plain(gateway.plan(sql))
 
 
+@pytest.mark.parametrize("key", ["count(DISTINCT id)", "1"])
+def test_union_can_be_sorted_by_the_count(gateway: PlanningGateway, key: str) -> None:
+    sql = f"SELECT count(DISTINCT id) FROM orders UNION SELECT 1 ORDER BY {key}"
+    assert is_plain(checked(gateway, sql)) == (key == "1")
+
+
 def test_semi_join_repeats_no_rows(gateway: PlanningGateway) -> None:
     sql = "SELECT count(DISTINCT id) FROM orders SEMI JOIN tags USING (product)"
     assert is_plain(checked(gateway, sql))
