@@ -24,6 +24,7 @@ from accel_dask.sql.calls import (
 )
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.folding import results_of
+from accel_dask.sql.frontends.duckdb.implicit_names import can_keep_names
 from accel_dask.sql.functions.table import CLOCK_WORDS, RANDOM_FUNCTIONS
 from accel_dask.sql.nodes import clauses_of, conditions_of, equated, is_cast
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -58,7 +59,7 @@ def unique_counts(names: Names) -> Iterator[UniqueCount]:
             argument = distinct_argument(count) if isinstance(count, exp.Count) else None
             if argument is None or not scope.is_plain or any(map(returns_rows, select.walk())):
                 continue
-            column = _counted(argument, scope)
+            column = _counted(argument, scope) if can_keep_names(count, parsed) else None
             if column and (span := span_of(count)) and (inner := span_of(argument)):
                 sql = Sql("count({})", text.cut(*inner))
                 edit = Edit(start=span[0], end=span[1], replacement=sql)

@@ -153,6 +153,18 @@ def test_union_can_be_sorted_by_the_count(gateway: PlanningGateway, key: str) ->
     assert is_plain(checked(gateway, sql)) == (key == "1")
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT to_json(struct_pack(count(DISTINCT tag))) AS j FROM tags",
+        "SELECT count(distinct tag) + max(tag.abs()) FROM tags",
+        "SELECT to_json(t) AS j FROM (SELECT count(DISTINCT tag) + max(tag.abs()) FROM tags) t",
+    ],
+)
+def test_count_in_an_unpredictable_name_keeps_distinct(gateway: PlanningGateway, sql: str) -> None:
+    assert not is_plain(checked(gateway, sql))
+
+
 def test_semi_join_repeats_no_rows(gateway: PlanningGateway) -> None:
     sql = "SELECT count(DISTINCT id) FROM orders SEMI JOIN tags USING (product)"
     assert is_plain(checked(gateway, sql))

@@ -61,6 +61,19 @@ def is_part_of_name(node: exp.Expr) -> bool:
     return False
 
 
+def can_keep_names(node: exp.Expr, parsed: ParsedQuery) -> bool:
+    """Return whether `name_preserving_edits` can exactly keep each name that contains `node`."""
+    around: exp.Expr | None = node
+    while around is not None:
+        if is_unnamed_field(around) or (
+            _is_named_by_text(around)
+            and (has_columns_call(around) or derived_name(around, parsed) is None)
+        ):
+            return False
+        around = around.parent
+    return True
+
+
 def has_fixed_names(node: exp.Expr, text: SplicedText) -> bool:
     """Return whether `text` has an alias for each result column that is named after `node`."""
     given = {edit.start for edit in text.edits if edit.alias}
