@@ -100,6 +100,7 @@ select to_json(x) from (select k, count(*) from u join t using (k) group by 1) x
 select to_json(x) from (select t.deep.a.b.C.d, acme.t.deep.a.b.c from acme.t) x
 select to_json(x) from (select E from t, unnest(l) z(e)) x
 select to_json(x) from (select (select max(id)::int from t)) x
+select to_json(x) from (select (select * from (select max(id) as m from t) y)) x
 select to_json(x) from (select avg(d), avg(d)::date from t) x
 select to_json(x) from (select acme.t.id + 1, acme.t.GG from acme.t) x
 with c as (from t) select to_json(x) from (select (select id from c order by k, gg, nm limit 1)) x

@@ -202,7 +202,8 @@ def _is_named_by_text(item: exp.Expr) -> bool:
     ):
         return False
     has_alias = item.alias and not isinstance(item, exp.Window)  # In `f() OVER w`, it is `w`.
-    return not (has_alias or item.is_star or isinstance(item, exp.Aliases))
+    is_star = item.is_star and not isinstance(item, exp.Query)  # `(SELECT * ...)` is one column.
+    return not (has_alias or is_star or isinstance(item, exp.Aliases))
 
 
 def _may_use_names(owner: exp.Expr) -> bool:
