@@ -190,6 +190,8 @@ def test_parameters_are_counted_and_have_the_types_of_columns() -> None:
     assert plan.parameters == ("", "DATE", "BIGINT", "BIGINT")
     plan = plan_query("select $2 from flights where $1 < Day", context(ROUTING))
     assert plan.parameters == ("DATE", "")
+    plan = plan_query("select x from flights where day.year() = ?", context(ROUTING))
+    assert plan.parameters == ("",)
 
 
 # The cache
