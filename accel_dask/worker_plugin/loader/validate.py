@@ -21,8 +21,7 @@ from accel_dask.model.datasets.measurements import Contradiction, find_contradic
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds, Skew, field_name
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.readers.measuring import column_values, measure
-from accel_dask.sql.bind.sources import kind_of
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import INTEGERS, Type
 from accel_dask.worker_plugin.loader.calendars import period_bounds
 from accel_dask.worker_plugin.loader.outliers import with_outliers
 from accel_dask.worker_plugin.loader.sampling import sampled_statistics
@@ -31,7 +30,7 @@ _MAX_FIELDS: Final = 32
 """Statistics are computed for at most this many struct fields. The least deeply nested fields are
 chosen first.
 """
-_KEY_KINDS: Final = frozenset(["date", "integer", "text", "uuid"])
+_KEY_TYPES: Final = frozenset([*INTEGERS, "DATE", "UUID", "VARCHAR"])
 _FIRST_ROWS: Final = 20_000
 """Almost every column that is not unique repeats a value within this many rows."""
 
@@ -109,7 +108,7 @@ def _with_uniqueness(
 ) -> ColumnStats:
     """Add `ColumnStats.is_unique` to a column that has about `estimate` distinct values."""
     values, name = rows - (stats.null_count or 0), quoted(column.name)
-    if kind_of(Type.of(column.type)) not in _KEY_KINDS or not 0 < values <= 2 * estimate:
+    if column.type not in _KEY_TYPES or not 0 < values <= 2 * estimate:
         return stats
     # Different hashes prove that the values differ, and need little memory.
     hashes = f"SELECT hash({name}) AS h FROM main.data WHERE {name} IS NOT NULL"  # noqa: S608 - quoted
