@@ -33,9 +33,11 @@ SELECT {part} AS part, TIMESTAMP '{first}' + to_microseconds(i * {step}) AS ts,
     '{{"kind": ' || ['"view"', '"buy"', 'null'][1 + (hash(i, {salt}, 2) % 3)::INT] || '}}'
         AS payload,
     ts + to_minutes(nullif(hash(i, {salt}, 3) % 5000, 0)::INT) AS shipped,
-    'user ' || (customer + {part} * 100) AS login
+    'user ' || (customer + {part} * 100) AS login,
+    {part} * {rows_per_part} + if(i = 0, {first_id}, i) AS id
 FROM range({rows}) t(i)
 """
+"""A `first_id` of 1 repeats an `id` of the same file, and -1 repeats one of the previous file."""
 _STORES: Final = """
 SELECT *, (hash(store, {salt}, 1) % 100)::INT AS area,
     TIMESTAMP '2020-01-30' + to_hours((hash(store, {salt}, 2) % 96)::INT) AS opened
@@ -64,6 +66,7 @@ GRANTS: Final = {
             "payload",
             "shipped",
             "login",
+            "id",
         ),
         where="channel <> 'c3'",
         masks=(Mask(column="channel", expression="upper(channel)"),),
@@ -86,6 +89,7 @@ class ShopLake:
         self.lakehouse = lakehouse
         self._rng = rng
         self._parts = PARTS
+        self.rows: dict[str, pa.Table] = {}
         sales = [self._sales(part) for part in range(PARTS)]
         self.rows = {
             "sales": pa.concat_tables(sales),
@@ -145,7 +149,9 @@ class ShopLake:
     def _sales(self, part: int, rows: int = _PART_ROWS) -> pa.Table:
         first = _FIRST_DAY + dt.timedelta(days=part * _PART_DAYS)
         step = _PART_DAYS * 86_400_000_000 // rows
-        return self._generate(_SALES, part=part, first=first, step=step, rows=rows)
+        first_id = self._rng.choice([0, 0, 1, -1]) if self.rows else 0
+        values = {"rows_per_part": _PART_ROWS, "first_id": first_id}
+        return self._generate(_SALES, part=part, first=first, step=step, rows=rows, **values)
 
     def _generate(self, sql: str, **values: object) -> pa.Table:
         with duckdb.connect() as engine:
@@ -211,6 +217,7 @@ _TILES: Final = (
         "SELECT channel AS name, count(*) AS n FROM sales WHERE {when} GROUP BY 1 "
         "UNION ALL SELECT region, sum(store)::BIGINT FROM stores GROUP BY 1"
     ),
+    "SELECT count(DISTINCT id) AS n FROM sales LEFT JOIN stores USING (store) WHERE {when}",
     "SELECT * FROM sales WHERE {when} ORDER BY ts DESC LIMIT 5",
 )
 _PORTABLE: Final = _TILES[:2]
@@ -282,6 +289,7 @@ SHARING: Final = {
 """A tile for each kind of query that shares a scan although it differs from the rest of a page."""
 _PAGE: Final = (
     *_TILES[:3],
+    _TILES[10],
     "SELECT count(*) FILTER (WHERE payload->>'kind' = 'buy') AS n FROM sales WHERE {when}",
     "SELECT count(*) AS n FROM sales JOIN stores ON sales.store = stores.store WHERE {when}",
 )
