@@ -19,8 +19,14 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
 from accel_dask.sql.nodes import clauses_of, opaque_part, own_nodes
 from accel_dask.sql.printers.duckdb import numbered_text
-from accel_dask.sql.rewrites.inlining import Inputs
-from accel_dask.sql.rewrites.pull_up import Unsafe, name_edits, require, required_span
+from accel_dask.sql.rewrites.inlining import Inputs, outer_sort_keys
+from accel_dask.sql.rewrites.pull_up import (
+    Unsafe,
+    is_result_column,
+    name_edits,
+    require,
+    required_span,
+)
 from accel_dask.sql.tree import MAX_TEXT_BYTES, Edit, called
 
 _NOT_COPIED: Final = (exp.Query, exp.Window, exp.Unnest, exp.Explode, exp.Lambda, exp.Dot)
@@ -41,6 +47,8 @@ def _edits(scope: SelectScope, names: Names) -> list[Edit]:
         return []
     require(scope.is_simple and scope.is_known)
     require(not opaque_part(select) and not is_part_of_name(select))
+    if any(_references(item, scope) for item in select.expressions):
+        _check_items(scope, names)
     text, inputs = numbered_text(names.parsed), Inputs(select, names)
     aliases = [folded(item.alias) for item in select.expressions]
     for part in clauses_of(select, "expressions", "where"):
@@ -52,6 +60,13 @@ def _edits(scope: SelectScope, names: Names) -> list[Edit]:
             if not part.find(*_NOT_COPIED) and calls.isdisjoint(UNREPEATABLE | SESSION_WORDS):
                 values[name] = Sql("({})", text.cut(*required_span(part.this), edits))
     return [*edits, *name_edits(select, edits, text, names)]
+
+
+def _check_items(scope: SelectScope, names: Names) -> None:
+    """Raise `Unsafe` if DuckDB might treat an item differently once it has no aliases."""
+    select = scope.select
+    # DuckDB matches the sort keys of a UNION with the items of its branches, as they are written.
+    require(all(is_result_column(key, select, names) for key in outer_sort_keys(select)))
 
 
 def _references(part: exp.Expr, scope: SelectScope) -> list[exp.Column]:

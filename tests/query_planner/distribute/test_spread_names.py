@@ -125,6 +125,17 @@ def test_order_by_duplicate_name_matches_duckdb(worlds: list[SpreadWorld], sql: 
     check(worlds, sql)
 
 
+ALIASES = """
+select leg as k, k * 2 as y from hops union all select -1, 100 order by k * 2, 1, 2 limit 3
+select leg as k, k * 2 as y, leg * 2 as z from hops union all select 0, 9, -1 order by leg * 2 limit 1
+"""
+
+
+@pytest.mark.parametrize("sql", ALIASES.strip().splitlines())
+def test_item_with_an_alias_matches_the_same_keys(worlds: list[SpreadWorld], sql: str) -> None:
+    check(worlds, sql)
+
+
 HAVING = """
 select sum(x) as leg from hops group by leg + 1 having leg + 1 > 3
 select sum(x) as leg from hops h group by h.leg + 1 having leg + 1 > 3
