@@ -14,10 +14,11 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import Names, SelectScope
+from accel_dask.sql.calls import calls_and_columns, is_aggregate, is_in_aggregate
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
-from accel_dask.sql.nodes import clauses_of, opaque_part, own_nodes
+from accel_dask.sql.nodes import GROUPING_SETS, clauses_of, opaque_part, own_nodes
 from accel_dask.sql.printers.duckdb import numbered_text
 from accel_dask.sql.rewrites.inlining import Inputs, outer_sort_keys
 from accel_dask.sql.rewrites.pull_up import (
@@ -67,6 +68,12 @@ def _check_items(scope: SelectScope, names: Names) -> None:
     select = scope.select
     # DuckDB matches the sort keys of a UNION with the items of its branches, as they are written.
     require(all(is_result_column(key, select, names) for key in outer_sort_keys(select)))
+    if (group := select.args.get("group")) and group.find(*GROUPING_SETS):
+        # An alias and its expression can stand for different keys, which are NULL in other rows.
+        items = {folded(item.alias): item for item in select.expressions}
+        for column in (one for item in select.expressions for one in _references(item, scope)):
+            parts = calls_and_columns(items.get(folded(column.name), column))
+            require(is_in_aggregate(column) or all(map(is_aggregate, parts)))
 
 
 def _references(part: exp.Expr, scope: SelectScope) -> list[exp.Column]:

@@ -128,6 +128,9 @@ def test_order_by_duplicate_name_matches_duckdb(worlds: list[SpreadWorld], sql: 
 ALIASES = """
 select leg as k, k * 2 as y from hops union all select -1, 100 order by k * 2, 1, 2 limit 3
 select leg as k, k * 2 as y, leg * 2 as z from hops union all select 0, 9, -1 order by leg * 2 limit 1
+select leg as k, k + 1 as y, count(*) from hops group by grouping sets ((leg), (leg + 1))
+select leg as k, k + max(x) as y from hops group by rollup (k, leg)
+select leg, sum(x) as k, k + 1 as y from hops group by rollup (leg)
 """
 
 
