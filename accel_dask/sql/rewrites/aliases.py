@@ -68,7 +68,12 @@ def _check_items(scope: SelectScope, names: Names) -> None:
     select = scope.select
     # DuckDB matches the sort keys of a UNION with the items of its branches, as they are written.
     require(all(is_result_column(key, select, names) for key in outer_sort_keys(select)))
-    if (group := select.args.get("group")) and group.find(*GROUPING_SETS):
+    group = select.args.get("group")
+    if group and group.args.get("all"):
+        # A sort key that no longer matches an item would have to be valid by itself.
+        keys = (one.this for order in clauses_of(select, "order") for one in order.expressions)
+        require(not any(_references(k, scope) for k in keys if not isinstance(k, exp.Column)))
+    if group and group.find(*GROUPING_SETS):
         # An alias and its expression can stand for different keys, which are NULL in other rows.
         items = {folded(item.alias): item for item in select.expressions}
         for column in (one for item in select.expressions for one in _references(item, scope)):
