@@ -16,7 +16,7 @@ from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.calls import calls_and_columns, is_aggregate, is_in_aggregate
 from accel_dask.sql.compose import Sql
-from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
+from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_window_part_of_name
 from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
 from accel_dask.sql.nodes import GROUPING_SETS, clauses_of, opaque_part, own_nodes
 from accel_dask.sql.printers.duckdb import numbered_text
@@ -66,6 +66,7 @@ def _edits(scope: SelectScope, names: Names) -> list[Edit]:
 def _check_items(scope: SelectScope, names: Names) -> None:
     """Raise `Unsafe` if DuckDB might treat an item differently once it has no aliases."""
     select = scope.select
+    require(not is_window_part_of_name(select))
     # DuckDB matches the sort keys of a UNION with the items of its branches, as they are written.
     require(all(is_result_column(key, select, names) for key in outer_sort_keys(select)))
     group = select.args.get("group")

@@ -140,6 +140,12 @@ def test_item_with_an_alias_matches_the_same_keys(worlds: list[SpreadWorld], sql
     check(worlds, sql)
 
 
+def test_alias_stays_in_the_name_of_a_call_with_a_named_window(worlds: list[SpreadWorld]) -> None:
+    sql = "select leg as k, max(k) over w from hops window w as (partition by x)"
+    for world in worlds:
+        assert world.relation(world.plan(sql)).columns == world.plain.sql(sql).columns
+
+
 HAVING = """
 select sum(x) as leg from hops group by leg + 1 having leg + 1 > 3
 select sum(x) as leg from hops h group by h.leg + 1 having leg + 1 > 3
