@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from accel_dask.errors import QueryError
@@ -62,7 +63,8 @@ def bound_statement(
         # This rewrite cannot be skipped, so its result can be as long as an executor accepts.
         parsed = rewritten(names.parsed, edits, tenant, quota, max_bytes=8 * MAX_TEXT_BYTES)
         names = bound(parsed, routes, has_definitions=has_definitions)
-    names = _optimized(_optimized(names, alias_edits, context), constant_edits, context)
+    names = _optimized(names, partial(alias_edits, clause="where"), context)
+    names = _optimized(names, constant_edits, context)
     return _optimized(pulled_up(names, tenant, quota, context.routing), period_edits, context)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 from accel_dask.errors import QueryError
 from accel_dask.model.datasets.snapshot import Column
@@ -36,6 +37,7 @@ from accel_dask.sql.printers.duckdb import (
     restore_parameters,
     table_edit,
 )
+from accel_dask.sql.rewrites.aliases import alias_edits
 from accel_dask.sql.rewrites.duckdb_workarounds import workaround_edits
 from accel_dask.sql.tree import Edit
 
@@ -155,10 +157,11 @@ def with_edits_applied(
 def distributable(names: Names, context: PlanContext) -> Names:
     """Return an equivalent statement in which more operations can run on each executor."""
     routes = [scan.route for scan in names.scans.values()]
-    if edits := [*summary_edits(names)]:
-        with suppress(QueryError):  # The longer statement can exceed a limit of the gate.
-            edited = with_edits_applied(names, edits, routes, context)
-            names = edited if len(edited.parsed.series) == len(names.parsed.series) else names
+    for edits_of in (partial(alias_edits, clause="expressions"), summary_edits):
+        if edits := [*edits_of(names)]:
+            with suppress(QueryError):  # The longer statement can exceed a limit of the gate.
+                edited = with_edits_applied(names, edits, routes, context)
+                names = edited if len(edited.parsed.series) == len(names.parsed.series) else names
     return names
 
 

@@ -1,14 +1,15 @@
 """Replaces aliases in WHERE and in the select list with the expressions that they name.
 
-DuckDB accepts `SELECT a + 1 AS b, b * 2 FROM t WHERE b > 0`. Pruning and rollups need the columns
-behind such an alias, and the query that an executor runs can have another select list.
+DuckDB accepts `SELECT a + 1 AS b, b * 2 FROM t WHERE b > 0`. Pruning needs the columns behind an
+alias in WHERE. The select list changes only in a distributed query, whose executors have another
+select list, because DuckDB matches grouping keys and sort keys with its items as they are written.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, Literal
 
 from sqlglot import exp
 
@@ -33,22 +34,22 @@ from accel_dask.sql.tree import MAX_TEXT_BYTES, Edit, called
 _NOT_COPIED: Final = (exp.Query, exp.Window, exp.Unnest, exp.Explode, exp.Lambda, exp.Dot)
 
 
-def alias_edits(names: Names) -> list[Edit]:
-    """Return the edits for each SELECT in which all such aliases can be replaced."""
+def alias_edits(names: Names, clause: Literal["where", "expressions"]) -> list[Edit]:
+    """Return the edits for each SELECT in which all aliases in `clause` can be replaced."""
     edits: list[Edit] = []
     for select in names.parsed.find_all(exp.Select) if names.bindings.is_complete else ():
         with suppress(Unsafe):
-            edits += _edits(SelectScope(select, names), names)
+            edits += _edits(SelectScope(select, names), names, clause)
     return edits
 
 
-def _edits(scope: SelectScope, names: Names) -> list[Edit]:
+def _edits(scope: SelectScope, names: Names, clause: str) -> list[Edit]:
     select, edits, values = scope.select, list[Edit](), dict[str, str]()
-    if not any(_references(part, scope) for part in clauses_of(select, "expressions", "where")):
+    if not any(_references(part, scope) for part in clauses_of(select, clause)):
         return []
     require(scope.is_simple and scope.is_known)
     require(not opaque_part(select) and not is_part_of_name(select))
-    if any(_references(item, scope) for item in select.expressions):
+    if clause == "expressions":
         _check_items(scope, names)
     text, inputs = numbered_text(names.parsed), Inputs(select, names)
     aliases = [folded(item.alias) for item in select.expressions]
@@ -60,6 +61,8 @@ def _edits(scope: SelectScope, names: Names) -> list[Edit]:
             calls = {name, *map(called, part.walk())}
             if not part.find(*_NOT_COPIED) and calls.isdisjoint(UNREPEATABLE | SESSION_WORDS):
                 values[name] = Sql("({})", text.cut(*required_span(part.this), edits))
+    if clause == "where":
+        return [*_replaced(select.args["where"], values, scope, inputs)]
     return [*edits, *name_edits(select, edits, text, names)]
 
 

@@ -369,6 +369,13 @@ def test_period_on_an_alias_prunes_and_reads_a_rollup(gateway: PlanningGateway, 
     assert sorted(found.fetchall()) == sorted(expected.fetchall())
 
 
+def test_alias_in_the_select_list_stays_invalid_as_a_key(gateway: PlanningGateway) -> None:
+    sql = "SELECT status + 1 AS x, x + 1 AS y, count(*) FROM requests WHERE x > 0 GROUP BY x, y"
+    for run in (gateway.world.plain.sql, lambda _: gateway.world.relation(gateway.plan(sql))):
+        with pytest.raises(duckdb.BinderException):
+            run(sql)
+
+
 def test_expression_that_is_a_dimension_keeps_its_rollup() -> None:
     days = "date_diff('day', TIMESTAMP '2024-04-01', started)"
     with planning_gateway(1, {"requests": [f"days: {days}; count(*)"]}) as gateway:
