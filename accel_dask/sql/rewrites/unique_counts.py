@@ -8,7 +8,7 @@ is unique, and if every join is on a unique column of the joined table.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
@@ -31,6 +31,8 @@ from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.inlining import outer_sort_keys
 from accel_dask.sql.tree import Edit, span_of
 
+_MAX_COUNTS: Final = 64
+"""Each count is checked against its whole SELECT, so many of them would take too long."""
 Column = tuple[int, int]
 """The indexes of one of the statement's tables, and of a column of that table."""
 
@@ -46,7 +48,8 @@ class UniqueCount(NamedTuple):
 def unique_counts(names: Names) -> Iterator[UniqueCount]:
     """Yield the distinct counts of a column of the first table in FROM."""
     parsed = names.parsed
-    if not parsed.find_all(exp.Distinct) or not RANDOM_FUNCTIONS.isdisjoint(parsed.calls):
+    distinct = len(parsed.find_all(exp.Distinct))
+    if not 0 < distinct <= _MAX_COUNTS or not RANDOM_FUNCTIONS.isdisjoint(parsed.calls):
         return
     text = SplicedText(parsed, ())
     for select in parsed.find_all(exp.Select):

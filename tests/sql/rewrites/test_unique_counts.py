@@ -141,6 +141,7 @@ def test_join_that_can_repeat_rows_keeps_distinct(gateway: PlanningGateway) -> N
         "SELECT count(DISTINCT tag) FROM tags UNPIVOT (v FOR k IN (product, tag)) u(c, k, tag)",
         "SELECT (SELECT count(DISTINCT tag) + sum(p.product) FROM products p) FROM tags",
         "SELECT unnest([1, 1]), count(DISTINCT tag) FROM tags GROUP BY 1",
+        pytest.param(f"SELECT {'count(DISTINCT id), ' * 65} FROM orders", id="too many counts"),
     ],
 )
 def test_other_sources_keep_distinct(gateway: PlanningGateway, sql: str) -> None:
