@@ -120,7 +120,8 @@ def test_rollup_is_added_and_dropped_without_publishes(shop: Shop) -> None:
     assert "no rollup of acme.sales, because the closest one, daily, does not fit" in (
         shop.session.explain("SELECT count(DISTINCT tag) FROM sales")
     )
-    assert "not smaller" in shop.session.explain("SELECT count(DISTINCT id) FROM sales")
+    assert "not smaller" in shop.session.explain("SELECT id, count(*) FROM sales GROUP BY id")
+    assert "needs no DISTINCT" in shop.session.explain("SELECT count(DISTINCT id) FROM sales")
 
     other = parse_rollup("daily: date_trunc('week', ts), store; count(*)")
     admin.change_rollups(shop.cluster.store, SALES, [other])

@@ -120,8 +120,8 @@ def test_rows_are_sorted_compressed_and_described(tmp_path: Path) -> None:
     assert loaded(order) == [(0, None), (1, "a"), (2, "b"), (3, "c"), (None, "x")]
     assert manifest.rows == 5
     assert manifest.stats == (
-        ColumnStats(name="n", null_count=1, lower="0", upper="3", exact=True),
-        ColumnStats(name="s", null_count=1, lower="a", upper="x", exact=True),
+        ColumnStats(name="n", null_count=1, lower="0", upper="3", exact=True, is_unique=True),
+        ColumnStats(name="s", null_count=1, lower="a", upper="x", exact=True, is_unique=True),
     )
     assert manifest == ShardDir(Path(order.shard_dir)).verify(SHARD)
     assert left_in(order) == [f"{SHARD}.duckdb", f"{SHARD}.json"]
