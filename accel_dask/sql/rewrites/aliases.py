@@ -54,15 +54,16 @@ def _edits(scope: SelectScope, names: Names, clause: str) -> list[Edit]:
     text, inputs = numbered_text(names.parsed), Inputs(select, names)
     aliases = [folded(item.alias) for item in select.expressions]
     for part in clauses_of(select, "expressions", "where"):
-        edits += _replaced(part, values, scope, inputs)
+        own = [*_replaced(part, values, scope, inputs)]
+        edits += own
         # Aliases that refer to each other can double the text with each item.
         require(sum(len(edit.replacement) for edit in edits) <= MAX_TEXT_BYTES)
+        if clause == "where" and isinstance(part, exp.Where):
+            return own
         if isinstance(part, exp.Alias) and aliases.count(name := folded(part.alias)) == 1:
             calls = {name, *map(called, part.walk())}
             if not part.find(*_NOT_COPIED) and calls.isdisjoint(UNREPEATABLE | SESSION_WORDS):
                 values[name] = Sql("({})", text.cut(*required_span(part.this), edits))
-    if clause == "where":
-        return [*_replaced(select.args["where"], values, scope, inputs)]
     return [*edits, *name_edits(select, edits, text, names)]
 
 

@@ -246,7 +246,7 @@ class _Compiler:
         self._has_definitions = has_definitions
         self._is_short = is_scannable(parsed.text)
         self._parsed = parameterized(unshared(parsed))
-        self._written = _anchors(parsed)
+        self._written = parsed
         self._now, self._later = ([*values, str(at)] for at in (_SAMPLE, _SAMPLE + SECOND))
         self.calls: Final = _calls(self._parsed)
 
@@ -292,6 +292,7 @@ class _Compiler:
         names = bound(self._parsed, routes, has_definitions=True)
         inverter, by_node = Inverter(names, zones), dict(zip(names.scans, routes, strict=True))
         instances = [by_node[id(node)] for node in names.bindings.nodes]
+        anchors = _anchors(self._written)
         for index, comparison in enumerate(self._parsed.find_all(*COMPARISONS), len(self.calls)):
             operand, others = _sides(comparison)
             if not _may_be_function(comparison) or not is_value(others[0]):
@@ -308,7 +309,7 @@ class _Compiler:
             if key and not names.bindings.columns[id(found.column)][1].key_of(found.column):
                 continue
             places = key[0].columns.get(key[1], OutputColumn()).copy_of if key else ()
-            written = _sides(self._written[index])[0]
+            written = _sides(anchors[index])[0]
             ticks = {ordinary_ticks(instances[table], column, written) for table, column in places}
             if found.is_total or (len(ticks) == 1 and found.accepts(*ticks)):
                 column = plain(self._parsed.text[slice(*_span(found.column))])
