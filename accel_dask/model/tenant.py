@@ -44,7 +44,7 @@ class Quota:
     """
     deadline_ms: int = 10_000
     """The timeout for queuing, planning and running a query. Time spent waiting for the client to
-    read the result is not counted.
+    read the result is not counted, and neither is time lost on a failed shared scan.
     """
     client_idle_ms: int = 60_000
     """How long a query waits for the client to read more of its result. The query occupies its slot

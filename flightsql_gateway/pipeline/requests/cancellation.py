@@ -77,7 +77,7 @@ class CancelScope:
     ) -> None:
         self.deadline = deadline
         """The deadline in monotonic seconds. It is extended while the query waits for the client to
-        read the result.
+        read the result, and by the time that the query has lost on a shared scan.
         """
         self._clock = monitor.clock
         self._client_limit = client_limit

@@ -29,7 +29,10 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 log = logging.getLogger(__name__)
 
 TIME_SHARE: Final = 1 / 3
-"""The share of its remaining time that a statement spends on a shared scan before it runs alone."""
+"""The share of its remaining time that a statement spends on a shared scan before it runs alone.
+
+It then gets that time back, so a slow tile cannot make the other tiles of its scan time out.
+"""
 _MAX_SQL_LENGTH: Final = 8 * 1024
 """A longer statement runs alone, because a shared scan has the expressions of many statements."""
 _MAX_ROWS: Final = 100_000
@@ -138,11 +141,13 @@ class SharedScans:
             finally:
                 scope.on_end(None)
         stream = run.rows.stream(member.tile, plan) if run.rows else None
+        seconds = time.monotonic() - started
         if stream is None:
+            scope.deadline += seconds
             scope.check()
             return None
         running.record.shared_by = run.scan.tiles
-        running.record.run_ms = (time.monotonic() - started) * 1000
+        running.record.run_ms = seconds * 1000
         return stream
 
     def _run(

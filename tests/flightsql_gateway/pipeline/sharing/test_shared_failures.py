@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
@@ -318,6 +319,29 @@ def test_slow_scan_leaves_time_to_run_alone(site: Site, monkeypatch: pytest.Monk
     site.block(is_shared)
     assert site.start(COUNT, 11).result(PROMPT_SECONDS) == expected(COUNT, 11)
     assert site.start(TOP, 11).result(PROMPT_SECONDS) == expected(TOP, 11)
+
+
+def test_time_lost_on_a_scan_is_added_to_the_deadlines(site: Site) -> None:
+    def fail_when_released(ticket: Ticket) -> None:
+        if is_shared(ticket) and site.release.wait(LONG_SECONDS):
+            raise CpuLimit("The query exceeded the CPU limit.")
+
+    site.show(10)
+    site.rows(COUNT, 11)
+    site.executor.before = fail_when_released
+    leader = site.start(TOP, 11)
+    wait_until(lambda: is_shared(site.executor.tickets[-1]))
+    follower = site.start(TOTAL, 11)
+    site.wait_for_followers(1)
+    waiting_at = time.monotonic()
+    # The scan's own scope has the earliest deadline.
+    _, *tiles = sorted(site.pipeline.monitor.scopes, key=lambda one: one.deadline)
+    deadlines = {one: one.deadline for one in tiles}
+    lost = time.monotonic() - waiting_at
+    site.release.set()
+    assert leader.result(PROMPT_SECONDS) == expected(TOP, 11)
+    assert follower.result(PROMPT_SECONDS) == expected(TOTAL, 11)
+    assert [one.deadline > before + lost for one, before in deadlines.items()] == [True, True]
 
 
 def test_lost_executor_does_not_fail_the_tiles(site: Site) -> None:
