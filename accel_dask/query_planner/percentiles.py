@@ -7,6 +7,7 @@ counts. It then interpolates as DuckDB does, so that the results agree to the la
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from decimal import Decimal
@@ -35,6 +36,7 @@ from accel_dask.sql.types import (
     DATE,
     DOUBLE,
     FLOAT,
+    INTEGER,
     MAX_DIGITS,
     TIMESTAMP,
     TIMESTAMPTZ,
@@ -55,6 +57,8 @@ _MAX_DIGITS: Final = 18
 """DuckDB interpolates wider decimals by another formula."""
 _SUBSCRIPTS: Final = names_of("array_extract", "list_extract")
 _MAX_FRACTIONS: Final = 20
+_MAX_STEPS: Final = 8
+"""Limits the operations in the position of a row, and with them its rounding error."""
 _ARITHMETIC: Final = (exp.Add, exp.Sub, exp.Mul, exp.Floor, exp.Ceil, exp.Paren)
 _NOT_IN_LAMBDA: Final = (exp.Window, exp.Lambda, exp.Placeholder, exp.Dot, exp.Columns, exp.Try)
 _SEARCH: Final = (
@@ -276,27 +280,36 @@ class InterpolatedRow(NamedTuple):
 
 
 def interpolated_row(position: exp.Expr) -> InterpolatedRow | None:
-    """Match `CAST(floor(fraction * (count(x) - 1)) + 1 AS BIGINT)`, or the same with `ceil`.
+    """Return the row if `position` equals `floor(fraction * (count(x) - 1)) + 1`, or its `ceil`.
 
-    These are the rows in the SQL standard's definition of `percentile_cont`.
+    These are the rows in the SQL standard's definition of `percentile_cont`. The arithmetic can be
+    in any order, because `position` is reduced to `scale * count + shift` and one rounding.
     """
-
-    def beside_one(node: exp.Expr, operator: type[exp.Binary]) -> exp.Expr | None:
-        node = unparenthesized(node)
-        is_match = type(node) is operator and is_fixed_number(one := node.expression)
-        return unparenthesized(node.this) if is_match and one.name == "1" else None
-
-    if type(position) is not exp.Cast or declared_type(position.to) != BIGINT:
-        return None
-    rounded = beside_one(position.this, exp.Add)
-    if not (isinstance(rounded, exp.Floor | exp.Ceil) and has_only(rounded, "this")):
-        return None
-    if not isinstance(product := unparenthesized(rounded.this), exp.Mul):
-        return None
-    fraction, count = _fraction(product.this, True), beside_one(product.expression, exp.Sub)
-    if not (fraction and count and called(function_of(count)) == "count"):
-        return None
-    return InterpolatedRow(float(fraction), isinstance(rounded, exp.Ceil), count)
+    node, scale, shift, rounding = unparenthesized(position), 1.0, 0.0, None
+    for _ in range(_MAX_STEPS):
+        is_outside = rounding is None and scale == 1 and shift.is_integer()
+        if called(function_of(node)) == "count":
+            is_row = rounding is not None and math.isclose(scale + shift, 1, rel_tol=1e-15)
+            return InterpolatedRow(scale, isinstance(rounding, exp.Ceil), node) if is_row else None
+        inner = node.this
+        if isinstance(node, exp.Floor | exp.Ceil) and has_only(node, "this") and is_outside:
+            rounding = node
+        elif isinstance(node, exp.Add | exp.Sub | exp.Mul):
+            constant = node.expression
+            if _fraction(inner, True) and not isinstance(node, exp.Sub):
+                inner, constant = constant, inner
+            if not (digits := _fraction(constant, True)):
+                return None
+            if isinstance(node, exp.Mul):
+                scale *= float(digits)
+            else:
+                shift += scale * float(digits) * (-1 if isinstance(node, exp.Sub) else 1)
+        elif type(node) is not exp.Cast or declared_type(node.to) not in (
+            {DOUBLE, BIGINT, INTEGER} if is_outside else {DOUBLE}
+        ):
+            return None
+        node = unparenthesized(inner)
+    return None
 
 
 def percentile_of(call: exp.Expr, type_of: Callable[[exp.Expr], Type]) -> Percentile | None:

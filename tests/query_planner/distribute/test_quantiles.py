@@ -24,6 +24,11 @@ FROM range({ROWS}) r(i)
 """
 GROUPINGS = ("", "WHERE k < 0", "GROUP BY ROLLUP (g)", "GROUP BY floor(sqrt(2 * k + 0.25) - 0.5)")
 """The last grouping has one group of each size from 1 to 218."""
+POSITIONS = (
+    "CAST({round}(CAST({f} AS DOUBLE) * ({n} - 1)) + 1 AS BIGINT)",
+    "1 + {round}(({n} - 1) * {f})::BIGINT",
+    "{round}({n}::DOUBLE * {f} - {f} + 1)::BIGINT",
+)
 _LIST = re.compile(r"CAST\('\[([^]]*)\]' AS DOUBLE\[\]\)")
 
 
@@ -33,8 +38,8 @@ def site() -> Iterator[Site]:
         yield site
 
 
-def position(fraction: object, rounding: str, count: str) -> str:
-    return f"CAST({rounding}(CAST({fraction} AS DOUBLE) * ({count} - 1)) + 1 AS BIGINT)"
+def position(fraction: object, rounding: str, count: str, spelling: str = POSITIONS[0]) -> str:
+    return spelling.format(f=fraction, round=rounding, n=count)
 
 
 def row(fraction: object, rounding: str = "floor", value: str = "x", tail: str = "") -> str:
@@ -66,17 +71,21 @@ def test_selected_rows_are_those_of_the_sorted_list(
         assert "list(" not in site.physical(sql)
 
 
+@pytest.mark.parametrize("spelling", POSITIONS)
 @pytest.mark.parametrize("rounding", ["floor", "ceil"])
 @pytest.mark.parametrize("fraction", [0.5, 0.55, 0.6667, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999])
-def test_groups_of_any_size_get_their_row(site: Site, fraction: float, rounding: str) -> None:
-    physical = site.physical(f"SELECT {row(fraction, rounding)} AS a FROM events")
+def test_groups_of_any_size_get_their_row(
+    site: Site, fraction: float, rounding: str, spelling: str
+) -> None:
+    at = position(fraction, rounding, "count(x)", spelling)
+    physical = site.physical(f"SELECT (list(x ORDER BY x))[{at}] AS a FROM events")
     (listed,) = _LIST.findall(physical)
     index = physical[physical.rindex(")[") + 2 : physical.index("] AS a")].replace("count(x)", "n")
     generator = random.Random(0)
     sizes = [MAX_ROWS, *(int(MAX_ROWS ** generator.random()) for _ in range(2000))]
     # The rows change at the sizes for which the position is a whole number.
     sizes += [max(1, n - n % 10_000 + more) for n in sizes[1:] for more in (0, 1, 2)]
-    items = f"n, {position(fraction, rounding, 'n')}, CAST('[{listed}]' AS DOUBLE[])[{index}]"
+    items = f"n, {at.replace('count(x)', 'n')}, CAST('[{listed}]' AS DOUBLE[])[{index}]"
     found = site.oracle.execute(f"SELECT {items} FROM unnest($1::BIGINT[]) AS sizes(n)", [sizes])
     for n, wanted, chosen in found.fetchall():
         for error in (-TOLERANCE, TOLERANCE / 16):
@@ -157,6 +166,12 @@ def test_percentiles_are_combined_in_any_clause(site: Site, sql: str) -> None:
         f"{row(0.9).replace('- 1', '- 2')} AS a",
         f"{row(0.9).replace('+ 1', '- 1')} AS a",
         f"{row(0.9).replace('floor', 'round')} AS a",
+        "list(x ORDER BY x)[(0.9 * (count(x) - 1) + 1)::BIGINT] AS a",
+        "list(x ORDER BY x)[(floor(0.9 * count(x)) + 0.1)::BIGINT] AS a",
+        "list(x ORDER BY x)[(0.9 * floor(count(x) - 1) + 1)::BIGINT] AS a",
+        "list(x ORDER BY x)[floor((0.9 * (count(x) - 1))::BIGINT + 1)::BIGINT] AS a",
+        "list(x ORDER BY x)[floor((0.9 * (count(x) - 1))::FLOAT + 1)::BIGINT] AS a",
+        "list(x ORDER BY x)[floor(1 + 0.9 * (1 - count(x)))::BIGINT] AS a",
         f"{row(0.9)} AS a, list(x ORDER BY x)[2] AS b",
         f"[{', '.join(row(0.6 + n / 20) for n in range(7))}] AS a",
         "median(x) AS a, median(x) + 1 AS b",
