@@ -162,16 +162,12 @@ class Bindings(NamedTuple):
 
         Also return None for a call such as `x.lower()`, although it stands for `x` in `columns`.
         """
-        return None if type(column) is exp.Dot else self.find_read(column)
-
-    def find_read(self, column: exp.Expr) -> Key | None:
-        """Like `find`, but return the column `x` for a call such as `x.lower()`."""
-        known = self.columns.get(id(column))
+        known = None if type(column) is exp.Dot else self.columns.get(id(column))
         return known[1].find(known[0]) if known is not None else None
 
     def type_of(self, column: exp.Expr) -> Type:
         """Return the type of the table's column or field that `column` is a copy of."""
-        known = self.columns.get(id(column))
+        known = None if type(column) is exp.Dot else self.columns.get(id(column))
         return known[1].type_of(known[0]) if known is not None else UNKNOWN
 
     def may_have(self, name: str) -> bool:

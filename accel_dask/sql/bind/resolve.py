@@ -65,7 +65,6 @@ def parameter_types(names: Names) -> tuple[str, ...]:
         parent = placeholder.parent
         sides = [parent.this] if isinstance(parent, exp.Predicate) else []
         sides += [parent.expression] if isinstance(parent, exp.Binary) else []
-        sides = [one for one in sides if not isinstance(one, exp.Dot)]  # such as `x.length()`
         types[number] = (
             types[number] or next(filter(None, map(names.bindings.type_of, sides)), UNKNOWN).name
         )

@@ -264,9 +264,10 @@ class _Casts(Inference):
         )
 
     def _column(self, node: exp.Expr) -> Type:
-        if found := self._bindings.type_of(node):
+        known, name = self._bindings.columns.get(id(node)), folded(node.name)
+        if known and (found := known[1].type_of(known[0])):
             return super()._column(node) or found
-        key, name = self._bindings.find_read(node), folded(node.name)
+        key = known[1].find(known[0]) if known else None
         column = key[0].columns.get(key[1]) if key is not None else None
         if column is not None and column.expressions:
             return self.of_columns([column])
