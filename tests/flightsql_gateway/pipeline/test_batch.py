@@ -7,7 +7,6 @@ import itertools
 import json
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
@@ -38,7 +37,7 @@ from accel_dask.model.serving.ticket import Ticket
 from accel_dask.model.tenant import Quota, Tenant
 from accel_dask.wire.batches import MAX_TICKET_BYTES
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
-from flightsql_gateway.pipeline.batch import MAX_WORKERS, POLL_SECONDS
+from flightsql_gateway.pipeline.batch import MAX_WORKERS, Batch
 from flightsql_gateway.pipeline.requests.options import EPOCHS
 
 __all__ = ["client", "world"]
@@ -378,15 +377,20 @@ def test_statements_of_a_known_page_share_a_scan() -> None:
         assert [receipt["shared_by"] for receipt in receipts] == [0, 2, 2]
 
 
-def test_failed_scan_does_not_make_a_batch_wait_for_its_own_slots() -> None:
+def test_failed_scan_does_not_make_a_batch_wait_for_its_own_slots(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     sql, names = "SELECT {}(id) FROM flights WHERE id < {}", ("count", "min", "max")
     quota = Quota(concurrency=2, queue_length=0, queue_wait_ms=LONG_MS, deadline_ms=LONG_MS)
     has_follower, has_run_alone = threading.Event(), threading.Event()
+    poll, polls = Batch.poll, []
+    monkeypatch.setattr(Batch, "poll", lambda batch: (polls.append(batch), poll(batch))[1])
 
     def before(ticket: Ticket) -> None:
         if "accel_sets" in ticket.sql:
             has_follower.wait(LONG_SECONDS)
-            time.sleep(10 * POLL_SECONDS)  # Another worker could take the follower's slot.
+            polls.clear()  # Each poll could start a worker that takes the follower's slot.
+            wait_until(lambda: len(polls) > 3)
             raise InvalidQuery("One tile fails.")
         if "max(id)" in ticket.sql:
             has_run_alone.set()
