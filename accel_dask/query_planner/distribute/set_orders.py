@@ -25,7 +25,7 @@ def order_edits(text: SplicedText, names: Names, replaced: frozenset[int]) -> It
 
     `replaced` contains the node ID of each SELECT whose select list was rewritten.
     """
-    for operation in text.parsed.find_all(exp.SetOperation):
+    for operation in text.parsed.find_all(exp.SetOperation, exp.Subquery):
         order, selects = operation.args.get("order"), list(_selects(operation))
         if order is None or not any(id(select) in replaced for select in selects):
             continue

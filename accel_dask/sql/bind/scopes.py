@@ -16,6 +16,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.binder import bind
 from accel_dask.sql.bind.inference import Inference, declared_type
+from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Place, Source
 from accel_dask.sql.bind.sources import Key as SourceKey
@@ -24,6 +25,7 @@ from accel_dask.sql.nodes import (
     BASIC_COMPARISONS,
     aliased_expressions,
     aliases_of,
+    clauses_of,
     column_at,
     equated,
     is_cast,
@@ -219,8 +221,10 @@ class SelectScope:
         """Whether the FROM clause is simple enough to analyze and rewrite.
 
         No two tables or subqueries may have the same name. The clause must not contain a PIVOT, a
-        sample or a nested join.
+        sample or a nested join. An ORDER BY outside the SELECT must not read its tables.
         """
+        if self._is_read_outside():
+            return False
         names = [source.name for source in self.sources if source.name]
         return len({*names}) == len(names) and all(
             (node.alias_or_name or _is_query(node))
@@ -232,6 +236,18 @@ class SelectScope:
             )
             for node, source in zip(self._nodes, self.sources, strict=True)
         )
+
+    def _is_read_outside(self) -> bool:
+        """Return whether `(SELECT ...) ORDER BY` has a key that is not a result column.
+
+        DuckDB evaluates such a key as a part of the SELECT, in which it can even aggregate.
+        """
+        node, keys = self.select.parent, list[exp.Expr]()
+        while isinstance(node, exp.Subquery):
+            keys += [one.this for order in clauses_of(node, "order") for one in order.expressions]
+            node = node.parent
+        names = self.names.columns_of(self.select).order_names if keys else ()
+        return not all(ordered_by(key, names) or is_by_all(key) for key in keys)
 
     @property
     def is_known(self) -> bool:

@@ -140,6 +140,23 @@ def test_item_with_an_alias_matches_the_same_keys(worlds: list[SpreadWorld], sql
     check(worlds, sql)
 
 
+OUTER_ORDERS = """
+(select leg as k, leg + x as y from hops) order by leg + x, 1 limit 3
+(select leg as x from hops) order by x + 0, 1 limit 9
+((select leg from hops h order by x, 1 limit 9)) order by h.x desc, 1
+(select x from hops group by x) order by count(*), 1
+(select leg from hops group by leg) order by sum(x)
+(select leg from hops where x < 9 group by leg) order by count(*), 1
+(select leg + x from hops union all select 1) order by leg + x desc limit 3
+select sum(leg) from ((select leg from hops) order by x, 1 limit 5)
+"""
+
+
+@pytest.mark.parametrize("sql", OUTER_ORDERS.strip().splitlines())
+def test_order_after_parentheses_reads_the_tables(worlds: list[SpreadWorld], sql: str) -> None:
+    check(worlds, sql)
+
+
 def test_alias_stays_in_the_name_of_a_call_with_a_named_window(worlds: list[SpreadWorld]) -> None:
     sql = "select leg as k, max(k) over w from hops window w as (partition by x)"
     for world in worlds:
