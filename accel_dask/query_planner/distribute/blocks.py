@@ -160,7 +160,7 @@ class BlockReader:
             scope, [*source_parts(select), *values], deferred or Deferred()
         )
         self._partitioning.check_subqueries(values, columns)
-        parts = [*source_parts(select), *select.expressions]
+        parts = [*source_parts(select), *select.expressions, *calls]
         self._check_whole(scope, parts, block.deferred.conditions)
         if (keys := _keys_of(block.scope)) is not None:
             block.kind, block.keys = BlockKind.GROUPS, keys

@@ -132,6 +132,8 @@ select leg as k, k + 1 as y, count(*) from hops group by grouping sets ((leg), (
 select leg as k, k + max(x) as y from hops group by rollup (k, leg)
 select leg, sum(x) as k, k + 1 as y from hops group by rollup (leg)
 select leg + 1 as k, abs(k) from hops group by all order by abs(k) limit 3
+select leg + 1 as k from hops group by leg order by sum(k * x), 1
+select 1 as k, max(k) over () as y from hops order by k + max(k)
 """
 
 
