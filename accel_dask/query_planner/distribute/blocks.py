@@ -177,9 +177,9 @@ class BlockReader:
         """
         select = scope.select
         self._check_clauses(scope, _BLOCK_CLAUSES - {"qualify"})
-        self._check_whole(scope, parts := [*source_parts(select), *select.expressions])
-        check_repeatable(parts)
         calls = [call for part in value_parts(select) for call in calls_in(part)]
+        self._check_whole(scope, parts := [*source_parts(select), *select.expressions, *calls])
+        check_repeatable(parts)
         if not scope.is_plain or any(one.find(exp.Query) for one in (*select.expressions, *calls)):
             raise NotMergeable("a subquery has no name, or is in the select list or an aggregate")
         _limit(select)

@@ -240,6 +240,7 @@ def test_parameters_distinguish_pages(site: AccessSite, engine: duckdb.DuckDBPyC
         "SELECT store::TINYINT + one FROM (SELECT DISTINCT store, 1 AS one {}) ORDER BY 1",
         "SELECT struct_pack(store) FROM (SELECT DISTINCT store {}) ORDER BY store",
         "SELECT store, count(*) AS n {} GROUP BY 1 HAVING n > 9 ORDER BY -n, 1",
+        "SELECT -store AS n, count(*) {} GROUP BY store ORDER BY max(n)",
         "SELECT store, unnest([1, 2]) AS n {} GROUP BY 1 ORDER BY ALL",
         "SELECT store, count(*) {} GROUP BY ROLLUP (store) ORDER BY ALL",
         "SELECT DISTINCT count(*) > 0 {} GROUP BY store",
