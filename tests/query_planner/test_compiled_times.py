@@ -190,6 +190,58 @@ def test_length_of_a_series_is_checked_in_every_run(gateway: PlanningGateway) ->
         gateway.plan(sql.format("9024-01-02"))
 
 
+DAYS = "generate_series(TIMESTAMPTZ '{a}', TIMESTAMPTZ '{b}', INTERVAL '1 day') g(d)"
+LOCAL_PERIODS = [
+    f"{DAYS} LEFT JOIN t ON at_zone::DATE = d::DATE",
+    f"{DAYS} LEFT JOIN t ON day = d::DATE",
+    f"{DAYS} LEFT JOIN t ON date_trunc('day', at_zone) = d",
+    f"{DAYS} LEFT JOIN t ON at_zone >= d AND at_zone < d + INTERVAL '1 day'",
+    "generate_series(TIMESTAMPTZ '{b}', TIMESTAMPTZ '{a}', INTERVAL '-1 day') g(d) JOIN t ON at_zone = d",
+    f"generate_series({A}, {B}, INTERVAL '1 day') g(d) LEFT JOIN t ON at_zone::DATE = d::DATE",
+    "(SELECT DATE '{a}' AS d, DATE '{b}' AS e) p, t WHERE at_zone >= d AND at_zone < e",
+    "(VALUES (DATE '{a}', DATE '{b}')) p(d, e), t WHERE at_zone BETWEEN d AND e",
+]
+
+
+@pytest.mark.parametrize("zone", ["America/New_York", "Pacific/Kiritimati", "Pacific/Pago_Pago"])
+def test_generated_period_prunes_in_a_session_time_zone(zone: str) -> None:
+    rows = """SELECT TIMESTAMPTZ '2024-02-25 00:00:00+00' + to_minutes(30 * i) AS at_zone,
+        at_zone::DATE AS day FROM range(48 * 24) t(i)"""
+    tables = {"t": (rows, "dayofyear(day)")}
+    with planning_gateway(1, {}, tables=tables) as own, own.world.plain.cursor() as local:
+        local.execute(f"SET TimeZone = '{zone}'")
+        for source in LOCAL_PERIODS:
+            for a, b in ("2024-03-09", "2024-03-11"), ("2024-02-29", "2024-03-01"):
+                sql = f"SELECT d::DATE AS d, count(day) AS n FROM {source} GROUP BY 1 ORDER BY 1"
+                plan = own.plan(sql := sql.format(a=a, b=b), f"postgres:{zone}")
+                assert own.world.relation(plan).fetchall() == local.sql(sql).fetchall(), sql
+                assert plan.datasets[0].shards <= 8, sql
+
+
+def test_local_series_from_the_clock_prunes(gateway: PlanningGateway) -> None:
+    days = "generate_series(date_trunc('day', now()) - INTERVAL '70 days', now() - INTERVAL '60 days', '1 day')"
+    sql = f"SELECT d, count(id) FROM {days} d LEFT JOIN sales ON sold = d::DATE GROUP BY 1"
+    assert gateway.plan(sql, "postgres:Europe/Berlin").datasets[0].shards == 1
+
+
+@pytest.mark.parametrize(
+    "limited",
+    [
+        "least(greatest(started, {0}), {1})",
+        "least(greatest(started, {1}), {0})",
+        "least(greatest(started, {0}), {1} + NULL::INTERVAL)",
+        "least(greatest(started, {0}::DATE), {1}::DATE) + INTERVAL 1 HOUR",
+        "least(greatest(started, CASE WHEN status = 500 THEN {0} END), {1})",
+        "timezone('Asia/Tokyo', least(greatest(started, {0}), TIMESTAMP '9999-12-31 12:00'))",
+    ],
+)
+def test_join_with_a_limited_time_keeps_its_rows(gateway: PlanningGateway, limited: str) -> None:
+    time = limited.format("TIMESTAMP '2024-04-18 10:00'", "TIMESTAMP '2024-04-19 10:00'")
+    times = f"SELECT DISTINCT {time} AS t FROM requests, (SELECT 1 AS one)"
+    sql = f"SELECT count(*) AS n FROM ({times}) JOIN requests ON started = t"
+    assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
+
+
 def test_months_added_to_the_last_days_of_a_month_keep_their_rows() -> None:
     rows = "SELECT TIMESTAMP '2024-04-29' + to_hours(i) AS started FROM range(72) t(i)"
     sql = f"SELECT count(*) AS n FROM {HOURS} JOIN t ON started = h + INTERVAL 1 MONTH"

@@ -90,8 +90,11 @@ def request_of(sql: str, dialect: str, user: Principal = ADMIN, **fields: Any) -
 
 
 def _dialect(name: str, user: Principal) -> Dialect[Any]:
+    """Return the dialect `name`, which can be `postgres:ZONE` for a session in a time zone."""
+    name, _, zone = name.partition(":")
     if name == "postgres":
-        return PostgresDialect(initial_settings(user), Parameters([], ()))
+        settings = {**initial_settings(user), **({"timezone": zone} if zone else {})}
+        return PostgresDialect(settings, Parameters([], ()))
     return {"duckdb": DUCKDB, "mysql": MySqlDialect(Variables(), ACME)}[name]
 
 

@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 from sqlglot import exp
 
+from accel_dask.sql.bind.result_columns import unnested_time
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
     DATE,
@@ -20,8 +21,10 @@ from accel_dask.sql.constants import (
     Constant,
     Evaluator,
     calendar_day,
+    conversion_of,
     evaluator,
     is_constant,
+    is_in_calendar,
     operation_of,
     truncated,
     units_later,
@@ -34,7 +37,7 @@ from accel_dask.sql.tree import ParsedQuery, Values, called, parameter_of, span_
 _T = TypeVar("_T", bound=Hashable)
 
 Bounds = Sequence[Constant]
-"""The smallest and the largest value apart from NULL, a single value, or nothing if unknown."""
+"""Two values that enclose all others apart from NULL, a single value, or nothing if unknown."""
 _Compiled = Callable[[Values], Bounds]
 
 _MAX_STEPS: Final = 500
@@ -122,8 +125,11 @@ class RangeCompiler:
         return self._known[id(node)]
 
     def _compile(self, node: exp.Expr) -> tuple[_Compiled, float]:
-        if is_constant(node):
+        if is_constant(node) and not any(map(changes_zone, node.walk())):
             return partial(_evaluated, [evaluator(node)]), 1
+        if conversion := conversion_of(node):
+            part, inner = self._compiled(conversion[1])
+            return partial(_converted, changes_zone(node) * DAY_MICROSECONDS, part), 1 + inner
         if isinstance(node, exp.Cast) and node.is_type("double") and type(node.parent) is exp.Mul:
             return self._compiled(node.this)  # PostgreSQL multiplies an interval only by a double.
         if call := series_in(node):
@@ -131,12 +137,41 @@ class RangeCompiler:
             return lambda values: _series(*_evaluated(arguments, values)), len(arguments)
         is_monotonic = isinstance(node, _MONOTONIC_NODES) or called(node) in _MONOTONIC_CALLS
         operation = operation_of(node) if is_monotonic else None
-        nodes = operation[1] if operation else definitions_of(node, self._names)
+        nodes = operation[1] if operation else self._enclosing(node)
         if not nodes:
             return lambda _: (), math.inf
         parts, steps = zip(*map(self._compiled, nodes), strict=True)
         compute = partial(_applied, operation[0], parts) if operation else partial(_union, parts)
         return compute, 1 + sum(steps)
+
+    def _enclosing(self, node: exp.Expr) -> Sequence[exp.Expr]:
+        """Return expressions whose ranges together enclose the values of `node`."""
+        match node:
+            case _ if time := unnested_time(node):
+                return [time]
+            case exp.Least(this=exp.Greatest(expressions=[low]), expressions=[high]):
+                kind = self._names.type_of(node)
+                are_limits = (
+                    is_constant(x) and self._names.type_of(x) == kind for x in (low, high)
+                )
+                return [low, high] if kind and all(are_limits) else ()
+            case _:
+                return definitions_of(node, self._names)
+
+
+def changes_zone(node: exp.Expr) -> bool:
+    """Return whether `node` converts a time to or from a constant zone other than UTC."""
+    return (conversion_of(node) or ("UTC",))[0].upper() != "UTC"
+
+
+def _converted(margin: int, part: _Compiled, values: Values) -> Bounds:
+    """Return the bounds of a conversion to or from a zone whose offsets are at most `margin`."""
+    bounds = part(values)
+    kind = {TIMESTAMP: TIMESTAMPTZ, TIMESTAMPTZ: TIMESTAMP}.get(bounds[0].kind)
+    ends = (int(bounds[0].value) - margin, int(bounds[-1].value) + margin) if kind else ()
+    if not kind or not all(map(is_in_calendar, ends)):
+        raise ValueError
+    return _extremes(Constant(kind, at) for at in ends)
 
 
 def _if_known(compute: _Compiled, values: Values) -> Bounds:

@@ -22,6 +22,7 @@ from accel_dask.sql.bind.sources import (
 from accel_dask.sql.calls import returns_rows
 from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.implicit_names import has_columns_call
+from accel_dask.sql.constants import TIME_TYPES, is_plain_type
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.nodes import bare, has_only, unparenthesized
 from accel_dask.sql.tree import called
@@ -176,8 +177,20 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types, may_expand: bool) 
         return UNKNOWN_OUTPUT
     definition = Definition(inner, joined)
     column = OutputColumn(folded(name), expressions=(inner,), spelling=name, definition=definition)
-    is_single = unnested is None or is_series(unnested.this)
+    is_single = unnested is None or is_series(unnested.this) or bool(unnested_time(unnested))
     return Output((column,), is_complete=is_single and (is_plain or bool(name)))
+
+
+def unnested_time(node: exp.Expr) -> exp.Expr | None:
+    """Return the cast in `unnest(ARRAY(SELECT CAST(...)))`, if its result is a timestamp."""
+    match node:
+        case exp.Explode(this=exp.Array(expressions=[exp.Select(expressions=[item])])):
+            is_time = isinstance(item := bare(item), exp.Cast) and is_plain_type(
+                item.to, TIME_TYPES
+            )
+            return item if is_time and has_only(node, "this") else None
+        case _:
+            return None
 
 
 def _may_be_several(unnested: exp.Expr, types: Types) -> bool:

@@ -15,10 +15,10 @@ from sqlglot import exp
 from accel_dask.model.names import quoted_text
 from accel_dask.sql.assumptions import Assumptions
 from accel_dask.sql.bind.binder import join_type_of
-from accel_dask.sql.bind.known_values import Bounds, RangeCompiler
+from accel_dask.sql.bind.known_values import Bounds, RangeCompiler, changes_zone
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql, String, concatenated
-from accel_dask.sql.constants import TIMES
+from accel_dask.sql.constants import TIMES, conversion_of
 from accel_dask.sql.nodes import clauses_of, conditions_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.clock import time_literal, time_text
@@ -45,7 +45,8 @@ def period_edits(names: Names) -> Iterator[Edit]:
             for conjunct in conditions_of(clause):
                 added = []
                 for time, operator, other in _comparisons(conjunct):
-                    is_join = other.find(exp.Column) and _can_filter(clause, time, names)
+                    is_unknown = other.find(exp.Column) or any(map(changes_zone, other.walk()))
+                    is_join = is_unknown and _can_filter(clause, time, names)
                     span, bounds = span_of(time), is_join and ranges.bounds(other)
                     if span and bounds and (bound := _bound(bounds, operator, parsed.assumptions)):
                         added.append(Sql(" AND {} {} {}", text.cut(*span), operator, bound))
@@ -81,7 +82,10 @@ def _comparisons(node: exp.Expr) -> Iterator[tuple[exp.Expr, str, exp.Expr]]:
 
 def _can_filter(clause: exp.Expr, time: exp.Expr, names: Names) -> bool:
     """Return whether DuckDB can apply a condition on `time` in `clause` before the join."""
-    key = names.bindings.find(column := monotonic_operand(time))
+    column = monotonic_operand(time)
+    while conversion := conversion_of(column):
+        column = monotonic_operand(conversion[1])
+    key = names.bindings.find(column)
     if key is None or any(names.type_of(one).name not in TIME_COLUMNS for one in (time, column)):
         return False
     if not isinstance(clause, exp.Join):

@@ -18,6 +18,7 @@ from accel_dask.sql.frontends.constructs import (
     Reference,
     Series,
     Unnest,
+    Volatile,
     contains,
 )
 from accel_dask.sql.frontends.postgres import types
@@ -29,6 +30,7 @@ from accel_dask.sql.frontends.postgres.translate.signatures import declare
 from accel_dask.sql.frontends.postgres.translate.values import Value, cast, null, raising, sql_list
 
 MAX_VALUES: Final = 100_000
+_DATA: Final = (Reference, NestedQuery, Aggregate, Over)
 _TOO_LONG: Final = (
     f"generate_series with these bounds is limited to {MAX_VALUES:,} values. Use a larger step or "
     "narrower bounds"
@@ -46,9 +48,7 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
         )
     is_local = is_instant and context.zone != "UTC" and bool(re.search("month|day", text or ""))
     # Catalog queries bypass the planner, so its restriction on series does not apply to them.
-    reads_data = not context.reads_catalog and contains(
-        sql_list(bounds), Reference, NestedQuery, Aggregate, Over
-    )
+    reads_data = not context.reads_catalog and contains(sql_list(bounds), *_DATA)
     if not (is_local or reads_data):
         arguments = sql_list(one.bare for one in bounds)
         return Value(Series("unnest({})", Sql("generate_series({})", arguments)), start.type)
@@ -92,7 +92,7 @@ def _integers(context: Context, start: Value, stop: Value, step: int) -> str:
 
 def _up_to_stop(context: Context, result: str, rows: str, value: str, step: int) -> str:
     """Return a query of `result` for the `rows` in which `value` has not passed the stop."""
-    template = "SELECT {} FROM ({}) AS {} WHERE {} {} _2 ORDER BY _3"
+    template = "SELECT {} AS _5 FROM ({}) AS {} WHERE {} {} _2 ORDER BY _3"
     return Sql(template, result, rows, context.new_alias(), value, "<=" if step > 0 else ">=")
 
 
@@ -129,6 +129,10 @@ def _moments(context: Context, start: Value, stop: Value, step: str, zone: str) 
         message = "the series meets a local time that does not exist. Cast the bounds to timestamp"
         check = raising(local(value) + " <> _4", message, "1")
         result = Sql("CASE WHEN {} = 1 THEN {} END", check, value)
+    if not contains(sql_list((start, stop)), *_DATA, Unnest, Volatile):
+        # This changes no value, but gives the planner a range with which to prune a joined table.
+        low, high = (start, stop) if (months or size) > 0 else (stop, start)
+        result = cast(Sql("least(greatest({}, {}), {})", result, low.sql, high.sql), start.type)
     steps = _steps(context, start, stop, last, "isinf(_1) OR isinf(_2)")
     rows = Sql("SELECT _1, _2, _3, {} AS _4 FROM ({}) AS {}", moment, steps, context.new_alias())
     return _up_to_stop(context, result, rows, value, months or size)

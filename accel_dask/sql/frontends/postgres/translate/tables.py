@@ -167,7 +167,7 @@ class Tables:
         if expands_nothing(call):
             return self._catalog_rows(None, alias, EXPANDING_FUNCTIONS[call.name])
         value = Expressions(self._context, scope, self._subquery).value(call)
-        sql = value.sql if call.name == "unnest" else Sql("(SELECT {})", value.sql)
+        sql = value.sql if call.name == "unnest" else Sql("(SELECT {} AS _1)", value.sql)
         if isinstance(value.sql, Series):
             sql = value.sql.table_function
         elif node.has_ordinality and isinstance(value.sql, Unnest):
