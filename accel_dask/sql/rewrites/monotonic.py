@@ -159,8 +159,7 @@ class Inverter:
             steps.append(step)
             node = step.operand
         conversions = sum(bool(step.to_unix_time) for step in steps)
-        is_unix_time = conversions <= 1 and self.kind(node) == INTEGER
-        return steps if is_unix_time or (self.kind(node) in TIMES and not conversions) else None
+        return steps if conversions <= 1 and self.kind(node) in {*TIMES, INTEGER} else None
 
     def _step(self, node: exp.Expr) -> Step | None:
         found = numbering_of(node, self._date_part) if isinstance(node, exp.Add) else None
@@ -172,7 +171,7 @@ class Inverter:
             return self.guard(node) or self._piecewise(node)
         kind, inner = self.kind(node), self.kind(operands[0]) if len(operands) == 1 else ""
         if not (kind and inner):
-            return None
+            return self._rounding(node)
         if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div | exp.IntDiv | exp.DateAdd):
             return self._arithmetic(node, operands[0], kind, inner)
         if inner in {INTEGER, DOUBLE} and (unix := unix_conversion_of(node)):
@@ -184,6 +183,15 @@ class Inverter:
         if kind in TIMES and inner in TIMES:
             return self._conversion(node, operands[0], kind, inner)
         return self._count(node, operands[0], inner) if kind in _NUMBERS else None
+
+    def _rounding(self, node: exp.Expr) -> Step | None:
+        """Return the step for a cast of a timestamp to whole seconds and back."""
+        if not (is_cast(node) and is_cast(inner := unparenthesized(node.this))):
+            return None
+        to, kinds = declared_type(inner.args["to"]), {self.kind(node), self.kind(inner.this)}
+        if to.name != "TIMESTAMP_S" or kinds != {TIMESTAMP}:
+            return None
+        return Step(inner.this, lambda threshold, _: SECOND * _before_round(threshold / SECOND))
 
     def _date_part(self, node: exp.Expr) -> tuple[str, exp.Expr] | None:
         """Return the name of the date part that `node` equals for ordinary times, and its time."""
@@ -311,9 +319,9 @@ class Inverter:
         )
 
     def is_limit(self, node: exp.Expr) -> bool:
-        """Return whether `node` compares a number with a lower or an upper limit, or with both."""
+        """Return whether `node` compares a number or a time with one limit, or with two."""
         is_limit = type(node) in LIMITS and has_only(node, "this", "expression", "low", "high")
-        return is_limit and self.kind(node.this) in _NUMBERS
+        return is_limit and self.kind(node.this) in _NUMBERS | TIMES
 
     def _crossing(
         self, test: exp.Expr, path: Sequence[Step], index: int, is_after: bool
@@ -322,7 +330,8 @@ class Inverter:
         keys = ("low", "high") if isinstance(test, exp.Between) else ("expression",)
         kind, limit = self.kind(test.this), self.constant(test.args[keys[index]])
         inverses, side = [step.inverse for step in path], EPSILON if is_after else -EPSILON
-        return lambda values: inverted(inverses, number_as(kind, limit(values)) + side, values)
+        exact = partial(_value, kinds=TIMES) if kind in TIMES else partial(number_as, kind)
+        return lambda values: inverted(inverses, exact(limit(values)) + side, values)
 
     def _since_origin(self, node: exp.Add, operand: exp.Expr) -> Step | None:
         """Return the step for a sum such as `TIMESTAMP 'epoch' + n * INTERVAL '1 second'`."""

@@ -68,7 +68,7 @@ _LIMITS: Final[dict[type[exp.Expr], tuple[Limit, ...]]] = {
 COMPARISONS: Final = tuple(_LIMITS)
 _MONTH: Final = 30 * DAY_MICROSECONDS
 """The length of a month in a comparison of intervals."""
-_SAMPLE_SECONDS: Final = 10**9
+_SAMPLE_SECONDS: Final = (10**9, 2 * 10**9)
 _ISO: Final = "%Y-%m-%d %H:%M:%S.%f"
 _ONE: Final = Constant("integer", 1, 32)
 
@@ -105,11 +105,12 @@ class TimeFunction(NamedTuple):
 
     def accepts(self, ticks: int) -> bool:
         """Return whether the function suits a column with `ticks` per second. 0 means no time."""
+        in_column = partial(inverted, unix_inverses(self.steps), values=())
         try:
-            sample = inverted(unix_inverses(self.steps), _SAMPLE_SECONDS * SECOND - EPSILON, ())
+            found = {round(in_column(at * SECOND - EPSILON) / at) for at in _SAMPLE_SECONDS}
         except (ValueError, ArithmeticError):
             return False
-        return ticks > 0 and (self.is_arithmetic or ticks == round(sample / _SAMPLE_SECONDS))
+        return ticks > 0 and (self.is_arithmetic or found == {ticks})
 
     def terms(
         self, comparison: exp.Expr, operand: exp.Expr, constants: Sequence[Evaluator]

@@ -64,6 +64,9 @@ FUNCTIONS = {
         ("time", "({x} - {interval})"), ("time", "date_add({x}, {interval})"),
         ("time", "({x}::DATE + 7)"), ("time", "({x}::DATE - 1)"), ("time", "{x}::TIMESTAMPTZ"),
         ("time", "date_trunc('{unit}', {x})"), ("time", "CASE WHEN isfinite({column}) THEN {x} END"),
+        ("time", "{x}::TIMESTAMP_S::TIMESTAMP"), ("time", "to_timestamp(epoch({x}))"),
+        ("time", "make_timestamp((epoch_us({x}) + 500) // 1000 * 1000)"),
+        ("time", "make_timestamp(epoch_us({x}) * 100 - 99000000000000000)"),
         ("interval", "({time} - {x})"), ("interval", "({x} - {time})"),
         ("number", "(DATE '2026-04-01' - {x}::DATE)"), ("number", "epoch({x})"),
         ("number", "epoch_ms({x})"), ("number", "epoch_us({x})"),
@@ -185,6 +188,30 @@ def test_sums_of_date_parts_select_the_same_rows(site: Site) -> None:
     assert replaced > 40
 
 
+@pytest.mark.parametrize(
+    ("dialect", "kind", "places"),
+    [
+        ("mysql", "datetime", 0),
+        ("mysql", "datetime(3)", 3),
+        ("postgres", "timestamp(0)", 0),
+        ("postgres", "timestamp(3)", 3),
+    ],
+)
+def test_rounded_time_selects_the_same_rows(dialect: str, kind: str, places: int) -> None:
+    rows = f"SELECT k, ts FROM ({EVENTS})"
+    with planning_gateway(1, {}, tables={"t": (rows, f"k // {len(OFFSETS)}")}) as own:
+        plan = own.plan(f"SELECT k, CAST(ts AS {kind}) FROM t WHERE ts IS NOT NULL", dialect)
+        rounded = own.world.relation(plan).fetchall()
+        for anchor in map(dt.datetime.fromisoformat, (ANCHORS[2], ANCHORS[4])):
+            for at in (anchor + dt.timedelta(seconds=n / 10**places) for n in (-1, 0, 0.5, 1)):
+                for sign, holds in ("<", at.__gt__), ("=", at.__eq__), (">", at.__lt__):
+                    where = f"CAST(ts AS {kind}) {sign} TIMESTAMP '{at}'"
+                    plan = own.plan(f"SELECT k FROM t WHERE {where}", dialect)
+                    found = {k for (k,) in own.world.relation(plan).fetchall()}
+                    assert found == {k for k, time in rounded if holds(time)}, where
+                    assert plan.datasets[0].shards < len(ANCHORS) or at.year < 2000, where
+
+
 def test_special_cases_select_the_same_rows(site: Site) -> None:
     rng, replaced = random.Random(0), 0
     values = ["epoch_ms(ts)", "epoch_us(tz)", "(0 - epoch_ms(ts))", "epoch_ms(endless)"]
@@ -220,6 +247,7 @@ def test_piecewise_functions_select_the_same_rows(site: Site) -> None:
         "c": [
             *(f"epoch_us({{x}}) {operator} {{n}}" for operator in ("<", "<=", ">=", ">")),
             "epoch_us({t}) BETWEEN {n} AND {n}", "{c} AND {c}", "{c} OR {c}", "0 - epoch_us({t}) < {n}",
+            *(f"{{x}} {operator} {time}" for operator, time in zip(("<", ">=", ">"), TIMES, strict=False)),
         ],
         "n": ["0", "1000000", "-1000", "1775001600000000", "1775001600000001", "32536771199000000"],
         "f": [
@@ -330,6 +358,9 @@ def gateway() -> Iterator[PlanningGateway]:
             "mysql",
             "DATE(CONVERT_TZ(started, 'UTC', 'America/New_York')) BETWEEN '2024-04-19' AND '2024-04-20'",
         ),
+        ("mysql", "CAST(started AS datetime) >= '2024-04-19 10:30:00'"),
+        ("postgres", "started::timestamp(0) >= '2024-04-19 10:30'"),
+        ("postgres", "started::timestamptz(3) >= now()::timestamp(0) - INTERVAL '1 day'"),
         ("mysql", "DATEDIFF(NOW(), started) < 2"),
         ("mysql", "TO_DAYS(NOW()) - TO_DAYS(started) <= 1"),
         ("mysql", "TIMESTAMPDIFF(HOUR, started, NOW()) < 24"),

@@ -276,13 +276,12 @@ def _rounded_moment(value: Value, places: int) -> Value:
         )
         return composed(template, value.type, value)
     is_instant = value.type == types.TIMESTAMPTZ
-    shift = f"to_microseconds({half} - CAST({{0}} < TIMESTAMP '2000-01-01' AS INTEGER))"
-    plain = in_zone(value, "UTC") if is_instant else value
-    result = composed(f"date_trunc('{unit}', {{0}} + {shift})", types.TIMESTAMP, plain)
-    if is_instant or places:
-        return in_zone(result, "UTC") if is_instant else result
-    paths = {"{0} >= TIMESTAMP '2000-01-01'": "CAST(CAST({0} AS TIMESTAMP_S) AS TIMESTAMP)"}
-    return with_fast_paths(result, value, paths)
+    up, down = (f"date_trunc('{unit}', {{0}} + to_microseconds({n}))" for n in (half, half - 1))
+    if not (is_instant or places) and isinstance(value.sql, Reference):
+        up = "CAST(CAST({0} AS TIMESTAMP_S) AS TIMESTAMP)"  # DuckDB computes this faster.
+    template = f"CASE WHEN {{0}} >= TIMESTAMP '2000-01-01' THEN {up} ELSE {down} END"
+    result = composed(template, types.TIMESTAMP, in_zone(value, "UTC") if is_instant else value)
+    return in_zone(result, "UTC") if is_instant else result
 
 
 def convert(context: Context, value: Value, to: PgType) -> Value:
