@@ -25,6 +25,8 @@ NUMBERINGS: Final = {
     "months": {"year": 12, "month": 1},
     "quarters": {"year": 4, "quarter": 1},
     "year and quarter": {"year": 10, "quarter": 1},
+    "%G": {"isoyear": 1},
+    "%G%V": {"isoyear": 100, "week": 1},
 }
 """The factor of each date part in a sum. The key is the format with the same digits, or a name."""
 PART_NODES: Final[dict[type[exp.Expr], str]] = {
@@ -79,6 +81,9 @@ def first_day_from(least: Fraction) -> int:
 
 def _number(key: str, day: date) -> int:
     factor = NUMBERINGS[key].get
+    if factor("isoyear"):
+        year, week, _ = day.isocalendar()
+        return factor("isoyear", 0) * year + factor("week", 0) * week
     months = factor("month", 0) * day.month + factor("quarter", 0) * ((day.month + 2) // 3)
     return factor("year", 0) * day.year + months + factor("day", 0) * day.day
 

@@ -22,6 +22,7 @@ from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, Bound, Bo
 from accel_dask.sql.bind.sources import FIELD, Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
+    ORDERED_FORMATS,
     SECOND,
     Value,
     calendar_day,
@@ -45,6 +46,10 @@ IF_FINITE: Final = ("if finite",)
 """A step after which a value is known only in the shards whose times are all finite."""
 DIGITS: Final = "digits"
 """The step `(DIGITS, n)` is a cast that preserves the numbers with up to `n` integer digits."""
+QUARTER: Final = "%q"
+"""Stands for the quarter in the step `("format", pattern)`. `strftime` has no such code."""
+YEAR_PARTS: Final = {"year": "%Y", "isoyear": "%G", "yearweek": "%G%V"}
+"""The date parts that never decrease, each with its key in `NUMBERINGS`."""
 _FOUR_DIGITS: Final = 1000
 _MAX_DERIVED: Final = 32
 _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), 1)
@@ -63,8 +68,9 @@ def bounds_of(route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) ->
             bounds = _stepped(bounds_of(route, column, steps[:-1]), steps[-1])
         else:
             bounds = _column_bounds(route, column, steps[0][1:] if steps else ())
-        # The number of nested functions is unbounded, so only the first ones are stored.
-        if len(steps) <= 1 or len(route.derived) < _MAX_DERIVED:
+        # There are countless nested functions and formats, so only the first ones are stored.
+        is_basic = not steps[1:] and all(x[0] != "format" or x[1] in ORDERED_FORMATS for x in steps)
+        if is_basic or len(route.derived) < _MAX_DERIVED:
             route.derived[column, steps] = bounds
     return bounds
 
@@ -293,8 +299,8 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]: 
             return _mapped(lower, lambda at: truncated(at, unit)), _mapped(
                 upper, lambda at: truncated(at, unit)
             )
-        case ("year",):
-            return _mapped(lower, _year), _mapped(upper, _year)
+        case (part,) if part in YEAR_PARTS:
+            return _step_range(("number", YEAR_PARTS[part]), lower, upper)
         case ("number", key):
             number = partial(number_of, key)
             return _mapped(lower, number), _mapped(upper, number)
@@ -303,7 +309,7 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]: 
         case ("format", pattern) if (
             isinstance(lower, int) and isinstance(upper, int) and _year(lower) >= _FOUR_DIGITS
         ):
-            return f"{datetime_of(lower):{pattern}}", f"{datetime_of(upper):{pattern}}"
+            return _formatted(lower, pattern), _formatted(upper, pattern)
         case (part,):
             return _cyclic(part, lower, upper)
         case _:
@@ -322,6 +328,11 @@ def _year(at: int) -> int:
     return calendar_day(at).year
 
 
+def _formatted(at: int, pattern: str) -> str:
+    time = datetime_of(at)
+    return time.strftime(pattern.replace(QUARTER, str((time.month + 2) // 3)))
+
+
 def _months_later(lower: Bound, upper: Bound, count: int) -> tuple[Bound, Bound]:
     """Add at most 12 months to both bounds, or subtract them.
 
@@ -335,18 +346,21 @@ def _months_later(lower: Bound, upper: Bound, count: int) -> tuple[Bound, Bound]
     return first, last + DAY_MICROSECONDS - 1
 
 
-_CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "day": (1, 31)}
+_CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "week": (1, 53), "day": (1, 31)}
 
 
 def _cyclic(part: str, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
     """Return the minimum and maximum of a date part for the dates from `lower` to `upper`.
 
-    `part` is "quarter", "month" or "day". If the part wraps around between the two dates, return
-    its full range. For example, the months from December to January give (1, 12).
+    `part` is a key of `_CYCLES`. If the part wraps around between the two dates, return its full
+    range. For example, the months from December to January give (1, 12).
     """
     if not isinstance(lower, int) or not isinstance(upper, int):
         return _CYCLES[part]
     first, last = calendar_day(lower), calendar_day(upper)
+    if part == "week":
+        one, other = first.isocalendar(), last.isocalendar()
+        return (one.week, other.week) if one.year == other.year else _CYCLES[part]
     if part == "day":
         is_one = (first.year, first.month) == (last.year, last.month)
         return (first.day, last.day) if is_one else _CYCLES[part]

@@ -8,12 +8,11 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE
+from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE, QUARTER, YEAR_PARTS
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.sources import Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DATE_TYPES,
-    ORDERED_FORMATS,
     TIME_TYPES,
     constant_of,
     conversion_of,
@@ -33,7 +32,9 @@ Resolve = Callable[[exp.Column], Operand | None]
 The function returns None if those columns cannot be determined.
 """
 
-_PARTS: Final = frozenset(["year", "quarter", "month", "day"])
+_PARTS: Final = frozenset([*YEAR_PARTS, "quarter", "month", "week", "day"])
+_FIELD_ORDERS: Final = ("%Y%m%d%H%M%S", "%G%V%u", f"%Y{QUARTER}")
+"""A format preserves the order of times if its fields are the first ones of such a sequence."""
 _UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
 _WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamp_ns", "timestamptz"])
 _EXACT_DIGITS: Final = {"SMALLINT": 4, "INTEGER": 9, "BIGINT": 18, "DOUBLE": 15}
@@ -68,6 +69,11 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
 
 def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
     """Return the operand for a time as a string, or for a number as another type."""
+    match node:
+        case exp.DPipe(this=exp.TimeToStr() as text, expression=exp.Quarter() as quarter):
+            node, suffix = (text, QUARTER) if quarter.this == text.this else (node, "")
+        case _:
+            suffix = ""
     to, is_format = _cast_type(node), isinstance(node, exp.TimeToStr)
     is_trunc = called(node) == "trunc" and has_only(node, "this")
     if (inner := operand_of(node.this, resolve) if to or is_format or is_trunc else None) is None:
@@ -81,10 +87,13 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
             return inner._replace(kind=kind, scale=0)
         return _exactly_cast(inner, declared_type(node.args["to"])) if to else None
     if is_format and has_only(node, "this", "format") and node.args["format"].is_string:
-        pattern = node.args["format"].name
+        pattern = node.args["format"].name + suffix
     else:
         pattern = "%Y-%m-%d" if (inner.kind, to) == ("date", "VARCHAR") else ""
-    return _applied(("format", pattern), "text", inner) if pattern in ORDERED_FORMATS else None
+    fields = "".join(f"%{piece[:1]}" for piece in pattern.split("%")[1:])
+    is_plain = fields and not fields.endswith("%") and pattern.isascii() and pattern.isprintable()
+    is_ordered = is_plain and any(order.startswith(fields) for order in _FIELD_ORDERS)
+    return _applied(("format", pattern), "text", inner) if is_ordered else None
 
 
 def _exactly_cast(inner: Operand, to: Type) -> Operand | None:
@@ -211,4 +220,6 @@ def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
                 return (part,), "integer", arguments[1]
         case _ if type(node) in PART_NODES and has_only(node, "this"):
             return (PART_NODES[type(node)],), "integer", node.this
+        case _ if called(node) in _PARTS and len(arguments := [*node.iter_expressions()]) == 1:
+            return (called(node),), "integer", arguments[0]
     return None

@@ -405,6 +405,10 @@ NUMBER_TESTS = ("= 2024", "= 3", "= 2023.00001", "= '2023.4'", "<> 2024", "< 202
 STRINGS = (
     "strftime(t, '%Y-%m')",
     "strftime(t, '%m-%Y')",
+    "strftime(t, '%G-%V')",
+    "strftime(t, '%Y-%V')",
+    "strftime(t, '%Y-0') || quarter(t)",
+    "strftime(t, '%Y-0') || quarter(other)",
     "CAST(t AS VARCHAR)",
     "CASE WHEN isfinite(t::TIMESTAMP) THEN strftime(t::TIMESTAMP, '%Y-%m-%d') END",
     "CASE WHEN isinf(t) THEN '2024-03' ELSE strftime(t, '%Y-%m') END",
@@ -439,6 +443,36 @@ def test_parts_and_formats_of_a_time_lose_no_row(kind: str) -> None:
     assert pruned > len(cases) / 2
 
 
+@pytest.mark.parametrize("kind", ["DATE", "TIMESTAMPTZ"])
+@pytest.mark.parametrize(
+    "function",
+    [
+        *("yearweek(t)", "isoyear(t)", "week(t)", "isoyear(t) * 100 + week(t)"),
+        *("strftime(t, '%G-W%V-%u')", "strftime(t, '%Y-Q') || quarter(t)"),
+        "TRY_CAST(strftime(t, '%G%V') AS INTEGER)",
+    ],
+)
+def test_weeks_at_the_turn_of_a_year_keep_their_shards(function: str, kind: str) -> None:
+    times = [
+        "0001-01-01", "0999-12-31", "1000-01-01", "1582-10-10", "2020-12-31", "2021-01-03",
+        "2021-01-04", "2021-04-01", "2024-12-29", "2024-12-30", "2025-01-01", "9999-12-31",
+        "infinity",
+    ]  # fmt: skip
+    spans = [*itertools.combinations_with_replacement(range(len(times)), 2)]
+    with duckdb.connect() as plain:
+        plain.execute("SET TimeZone = 'UTC'")
+        sql = f"SELECT t::TEXT, {function} FROM (SELECT unnest(?::{kind}[]) AS t)"
+        texts, values = zip(*plain.execute(sql, [times]).fetchall(), strict=True)
+        (name,) = map(str, plain.sql(f"SELECT NULL::{kind}").types)
+    shards = [[stats("t", (texts[first], texts[last]))] for first, last in spans]
+    routes = {"x": dataset("x", {"t": name}, shards)}
+    for at, value in enumerate(values):
+        test = "IS NULL" if value is None else f"= {value!r}"
+        (found,) = kept(f"FROM x WHERE ({function}) {test}", routes)
+        assert {n for n, (a, b) in enumerate(spans) if a <= at <= b} <= set(found), times[at]
+        assert len(found) < len(spans)
+
+
 @pytest.mark.parametrize(
     ("dialect", "condition"),
     [
@@ -455,6 +489,11 @@ def test_parts_and_formats_of_a_time_lose_no_row(kind: str) -> None:
         ("postgres", "CASE WHEN sold IS NULL THEN NULL ELSE date_part('month', sold) END = 3"),
         ("duckdb", "if(isinf(sold), 'never', strftime(sold, '%Y-%m')) = '2024-03'"),
         ("postgres", "to_char(sold, 'YYYY-MM') = '2024-03'"),
+        ("postgres", "to_char(sold, 'IYYY-\"W\"IW') = '2024-W11'"),
+        ("postgres", "to_char(sold, 'YYYY-\"Q\"Q') = '2024-Q2'"),
+        ("postgres", "extract(isoyear FROM sold) = 2024 AND extract(week FROM sold) = 11"),
+        ("postgres:Asia/Tokyo", "to_char(sold, 'IYYYIW')::int = 202411"),
+        ("mysql", "date_format(sold, '%Y-%m-01') = '2024-03-01'"),
         ("postgres", "sold::text LIKE '2024-03%'"),
         ("mysql", "date_format(sold, '%Y-%m-%d') BETWEEN '2024-03-01' AND '2024-03-09'"),
     ],
