@@ -52,7 +52,7 @@ def numbering_of(
     `part_of` returns the name of the date part that an expression computes, and its time.
     """
     factors, times = {}, set()
-    for factor, term in map(_factored, _terms(node)):
+    for factor, term in map(factored, _terms(node)):
         if (found := part_of(term)) is None or found[0] in factors:
             return None
         factors[found[0]] = factor
@@ -96,7 +96,7 @@ def _terms(node: exp.Expr) -> Iterator[exp.Expr]:
     yield node
 
 
-def _factored(term: exp.Expr) -> tuple[Value, exp.Expr]:
+def factored(term: exp.Expr) -> tuple[Value, exp.Expr]:
     """Split a product with a constant that has no decimal places into its two factors."""
     if isinstance(term := unparenthesized(term), exp.Mul):
         for one, other in permutations([term.expression, term.this]):

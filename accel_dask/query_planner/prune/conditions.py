@@ -13,7 +13,7 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.sort_keys import COLLATOR, SORT_KEY, leading_weights
-from accel_dask.query_planner.prune.operands import Resolve, operand_of
+from accel_dask.query_planner.prune.operands import Resolve, operand_of, terms_of
 from accel_dask.query_planner.prune.predicates import (
     FALSE,
     NULL,
@@ -27,6 +27,7 @@ from accel_dask.query_planner.prune.predicates import (
     Known,
     Membership,
     Not,
+    OfSum,
     Or,
     Predicate,
     Prefix,
@@ -80,7 +81,29 @@ def compile_condition(node: exp.Expr, resolve: Resolve) -> Condition:
     if type(node) in _MATCHES and _unfolded(node.this) is not node.this:
         return _collated_match(node, resolve)
     convert = _CONVERSIONS.get(type(node))
-    return OPAQUE if convert is None else convert(node, resolve)
+    found = OPAQUE if convert is None else convert(node, resolve)
+    return _of_sum(node, resolve) if found is OPAQUE and type(node) in _MATCHES else found
+
+
+def _of_sum(node: exp.Expr, resolve: Resolve) -> Condition:
+    """Compile a comparison of a sum, such as `year * 100 + month`, with constants."""
+    subjects = [one for one in node.iter_expressions() if names_in([one])]
+    if len(subjects) != 1 or not isinstance(unparenthesized(subjects[0]), exp.Add | exp.Sub):
+        return OPAQUE
+    terms = terms_of(subjects[0], resolve) if subjects[0].arg_key in {"this", "expression"} else []
+    columns = tuple((factor, one) for factor, one in terms if isinstance(one, Operand))
+    if not columns:
+        return OPAQUE
+    (simple := node.copy()).set(subjects[0].arg_key or "", exp.column("sum"))
+    part = compile_condition(simple, lambda _: Operand((), "integer"))
+
+    def predicate(values: Values) -> Predicate:
+        constants = [(factor, one(values)) for factor, one in terms if callable(one)]
+        offsets = [n * int(one.value) for n, one in constants if one and one.kind == "integer"]
+        is_known = len(offsets) == len(constants)
+        return OfSum(part(values), columns, sum(offsets)) if is_known else UNKNOWN
+
+    return predicate
 
 
 def _collated_match(node: exp.Expr, resolve: Resolve) -> Condition:

@@ -14,11 +14,14 @@ from accel_dask.sql.bind.sources import Operand, Step, kind_of
 from accel_dask.sql.constants import (
     DATE_TYPES,
     TIME_TYPES,
+    Evaluator,
     constant_of,
     conversion_of,
+    evaluator,
+    is_constant,
     is_plain_type,
 )
-from accel_dask.sql.date_numbers import NUMBERINGS, PART_NODES, WIDE_NUMBERS, numbering_of
+from accel_dask.sql.date_numbers import NUMBERINGS, PART_NODES, WIDE_NUMBERS, factored, numbering_of
 from accel_dask.sql.folding import Folded, Folder, is_conditional, results_of, time_test
 from accel_dask.sql.functions.table import EXTRACTIONS
 from accel_dask.sql.nodes import has_only, is_cast, unparenthesized
@@ -31,6 +34,8 @@ Resolve = Callable[[exp.Column], Operand | None]
 
 The function returns None if those columns cannot be determined.
 """
+Terms = list[tuple[int, Operand | Evaluator]]
+"""The factor of each integer column or constant in a sum."""
 
 _PARTS: Final = frozenset([*YEAR_PARTS, "quarter", "month", "week", "day"])
 _FIELD_ORDERS: Final = ("%Y%m%d%H%M%S", "%G%V%u", f"%Y{QUARTER}")
@@ -41,6 +46,7 @@ _EXACT_DIGITS: Final = {"SMALLINT": 4, "INTEGER": 9, "BIGINT": 18, "DOUBLE": 15}
 """Each of these types can represent every integer with so many digits."""
 _MAX_MONTHS: Final = 12
 """The largest shift of a time, as for a fiscal year. Each route stores the bounds of each shift."""
+_MAX_SUM_DEPTH: Final = 4
 SAME: Final = ("same",)
 """A conversion that changes the type of a time, but not its value."""
 
@@ -65,6 +71,24 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
             return None  # The result has nanoseconds too, which the steps do not expect.
         step = ("rounded",) if step == SAME else step
     return inner if inner.kind == kind == "date" else _applied(step, kind, inner)
+
+
+def terms_of(node: exp.Expr, resolve: Resolve, factor: int = 1, depth: int = 0) -> Terms:
+    """Return the terms of `factor * node`, or none unless `node` is a short sum of multiples."""
+    if is_constant(node := unparenthesized(node)):
+        return [(factor, evaluator(node))]
+    if operand := operand_of(node, resolve):
+        return [(factor, operand)] if operand.kind == "integer" else []
+    if depth >= _MAX_SUM_DEPTH:
+        return []
+    if isinstance(node, exp.Mul):
+        by, other = factored(node)
+        is_whole = isinstance(by, int) and other is not node
+        return terms_of(other, resolve, factor * int(by), depth + 1) if is_whole else []
+    sign = factor * (isinstance(node, exp.Add) - isinstance(node, exp.Sub))
+    left = terms_of(node.this, resolve, factor, depth + 1) if sign else []
+    right = terms_of(node.expression, resolve, sign, depth + 1) if sign and left else []
+    return right and left + right
 
 
 def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:

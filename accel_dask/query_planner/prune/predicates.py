@@ -310,6 +310,29 @@ class IsNull(Predicate, frozen=True):
         return bounds.nulls if truths & TRUE else bounds.non_nulls
 
 
+class OfSum(Predicate, frozen=True):
+    """The predicate `part`, whose operand stands for `offset` plus multiples of integer columns."""
+
+    part: Predicate
+    terms: tuple[tuple[int, Operand], ...]
+    offset: int
+
+    def may_be(self, truths: int, table: Table) -> int:
+        terms = [(factor, bounds) for factor, term in self.terms if (bounds := table(term))]
+        if len(terms) < len(self.terms):
+            return ALL_SHARDS
+        lowers, uppers = list[Bound](), list[Bound]()
+        for at in range(len(terms[0][1].lowers)):
+            each = ((factor, one.lowers[at], one.uppers[at]) for factor, one in terms)
+            ends = [(n * a, n * b) for n, a, b in each if isinstance(a, int) and isinstance(b, int)]
+            is_null = any(one.lowers[at] is HIGHEST for _, one in terms)
+            low, high = (HIGHEST, LOWEST) if is_null else (LOWEST, HIGHEST)
+            lowers.append(sum(map(min, ends), self.offset) if len(ends) == len(terms) else low)
+            uppers.append(sum(map(max, ends), self.offset) if len(ends) == len(terms) else high)
+        total = Bounds(lowers, uppers, reduce(or_, (one.nulls for _, one in terms)))
+        return self.part.may_be(truths, lambda _: total)
+
+
 class IsTruth(Predicate, frozen=True):
     """The predicate `part IS TRUE` or `part IS FALSE`."""
 

@@ -20,9 +20,9 @@ from accel_dask.sql.bind.sources import (
     type_of,
 )
 from accel_dask.sql.calls import returns_rows
+from accel_dask.sql.constants import TIME_TYPES, is_plain_type
 from accel_dask.sql.frontends.duckdb.checks import position_of
 from accel_dask.sql.frontends.duckdb.implicit_names import has_columns_call
-from accel_dask.sql.constants import TIME_TYPES, is_plain_type
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.nodes import bare, has_only, unparenthesized
 from accel_dask.sql.tree import called

@@ -6,6 +6,8 @@ from __future__ import annotations
 
 import itertools
 import logging
+import random
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import date, timedelta
@@ -273,7 +275,8 @@ def test_column_with_the_name_of_a_unit_is_not_that_unit(unit: str, expected: li
         "carrier ILIKE 'q%'",
         "day = current_date",
         "day + INTERVAL 1 DAY = '2013-01-05'",
-        "number + 0 = 5",
+        "number + 0.5 = 5",
+        "number * number + 1 = 5",
         "abs(number) = 5",
         "dayofweek(day) = 9",
         "day = (SELECT DATE '2013-01-05')",
@@ -289,13 +292,7 @@ def test_column_with_the_name_of_a_unit_is_not_that_unit(unit: str, expected: li
         "CAST(price AS INTEGER) = 8",  # the cast rounds
         "CAST(price AS DECIMAL(9,1)) = 8",
         "CAST(number AS DECIMAL(999999999,1)) = 8",
-        "year(day) * 10 + month(day) = 20132",
-        "year(day) * 100 + month(at) = 201302",
-        "year(day) * 100 + month(day) + month(day) = 201302",
-        "year(day) * 100 + month(day + INTERVAL 1 MONTH) = 201301",
         "year(day + INTERVAL '1 month 40 days') = 2014",
-        "year(day) * 100 + day(day) = 201302",
-        "year(at AT TIME ZONE 'Asia/Tokyo') * 100 + month(at AT TIME ZONE 'America/Lima') = 201312",
         "nobody.flights.day = '2013-01-05'",
         "acme.day = '2013-01-05'",
         "number BETWEEN SYMMETRIC 900000 AND 1",
@@ -443,6 +440,37 @@ def test_parts_and_formats_of_a_time_lose_no_row(kind: str) -> None:
     assert pruned > len(cases) / 2
 
 
+def test_random_sums_of_columns_lose_no_row() -> None:
+    rng, pruned = random.Random(0), 0
+    rows = [(n // 2, *rng.choices([None, *range(-3, 4)], k=2)) for n in range(60)]
+    choices = {
+        "x": ["a", "b", "a::BIGINT", "{n}", "({x} + {x})", "({x} - {x})", "({n} * {x})", "{x} * {x}"],
+        "n": ["0", "1", "2", "3", "(-2)", "5", "1.5", "2e0", "NULL"],
+        "c": ["< {n}", ">= {n}", "= {n}", "IN ({n}, {n})", "BETWEEN {n} AND {n}", "= ANY ([{n}])"],
+    }  # fmt: skip
+    with duckdb.connect() as plain:
+        plain.execute("CREATE TABLE t (n INTEGER, a INTEGER, b INTEGER)")
+        plain.executemany("INSERT INTO t VALUES (?, ?, ?)", [*rows, (30, None, 1)])
+        measure = (
+            "SELECT min({0})::TEXT, max({0})::TEXT, 2 - count({0}) FROM t GROUP BY n ORDER BY n"
+        )
+        columns = [
+            [stats(name, one[:2], one[2]) for one in plain.sql(measure.format(name)).fetchall()]
+            for name in "ab"
+        ]
+        shards = [*map(list, zip(*columns, strict=True))]
+        routes = {"t": dataset("t", dict.fromkeys("ab", "INTEGER"), shards, rows=2)}
+        for _ in range(600):
+            where = rng.choice(["{}", "NOT ({})", "({}) IS NOT FALSE"]).format("{x} - {x} {c}")
+            while "{" in where and len(where) < 100:
+                where = re.sub(r"{(.)}", lambda name: rng.choice(choices[name[1]]), where)
+            if "{" not in where:
+                (found,) = kept(sql := f"SELECT n FROM t WHERE {where}", routes)
+                assert {n for (n,) in plain.sql(sql).fetchall()} <= set(found), sql
+                pruned += len(found) < len(shards)
+    assert pruned > 50
+
+
 @pytest.mark.parametrize("kind", ["DATE", "TIMESTAMPTZ"])
 @pytest.mark.parametrize(
     "function",
@@ -509,6 +537,12 @@ def test_translated_condition_reads_one_shard(dialect: str, condition: str) -> N
     [
         "year(t) * 10000 + month(t) * 100 + day(t)",
         "year(t) * 12 + month(t)",
+        "year(t) * 12 + month(t) - 1",
+        "year(t) * 10 + month(t)",
+        "year(t) * 100 + day(t)",
+        "year(t) * 100 + month(t) + month(t)",
+        "year(t) * 100 + month(t + INTERVAL 1 MONTH)",
+        "year(t AT TIME ZONE 'Asia/Tokyo') * 100 + month(t AT TIME ZONE 'America/Lima')",
         "year(t) * 4 + quarter(t)",
         "year(t - INTERVAL 1 MONTH) * 10 + quarter(t - INTERVAL 1 MONTH)",
         "TRY_CAST(strftime(t, '%Y%m') AS INTEGER)",
