@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from sqlglot import exp
@@ -22,6 +22,9 @@ COMPARISON_SIGNS: Final[dict[type[exp.Expr], str]] = {
 }  # fmt: skip
 BINARY_COMPARISONS: Final = (*BASIC_COMPARISONS, exp.NullSafeEQ, exp.NullSafeNEQ)
 """The basic comparisons, and IS [NOT] DISTINCT FROM."""
+_INEQUALITIES: Final[dict[type[exp.Expr], tuple[str, ...]]] = {
+    exp.EQ: (">=", "<="), exp.GT: (">",), exp.GTE: (">=",), exp.LT: ("<",), exp.LTE: ("<=",),
+}  # fmt: skip
 _MIRRORED: Final[dict[type[exp.Expr], type[exp.Expr]]] = {
     exp.LT: exp.GT, exp.LTE: exp.GTE, exp.GT: exp.LT, exp.GTE: exp.LTE,
 }  # fmt: skip
@@ -45,6 +48,16 @@ def oriented(comparison: exp.Expr, operand: exp.Expr) -> type[exp.Expr]:
     """
     kind = type(comparison)
     return kind if comparison.this is operand else _MIRRORED.get(kind, kind)
+
+
+def inequalities_of(node: exp.Expr) -> Iterator[tuple[exp.Expr, str, exp.Expr]]:
+    """Yield each inequality that `node` implies, as its left side, operator and right side."""
+    if isinstance(node, exp.Between) and has_only(node, "this", "low", "high"):
+        yield node.this, ">=", node.args["low"]
+        yield node.this, "<=", node.args["high"]
+    for operator in _INEQUALITIES.get(type(node), ()):
+        yield node.this, operator, node.expression
+        yield node.expression, operator.translate(str.maketrans("<>", "><")), node.this
 
 
 def conjuncts_of(node: exp.Expr) -> list[exp.Expr]:

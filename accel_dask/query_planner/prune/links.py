@@ -9,7 +9,14 @@ from typing import Final, NamedTuple
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import bounds_of
 from accel_dask.query_planner.prune.operands import SAME, operand_of
-from accel_dask.query_planner.prune.predicates import TRUE, Bounds, Predicate, indexes_of
+from accel_dask.query_planner.prune.predicates import (
+    HIGHEST,
+    LOWEST,
+    TRUE,
+    Bounds,
+    Predicate,
+    indexes_of,
+)
 from accel_dask.sql.bind.binder import Match
 from accel_dask.sql.bind.sources import Operand, Place, Step
 
@@ -24,7 +31,7 @@ FLOAT is missing, because its bounds may be stored with fewer digits than the va
 
 
 class Link(NamedTuple):
-    """A compiled `Match`: the key of one table must equal a key of one of the `others`."""
+    """A compiled `Match`: the key of one table must match a key of one of the `others`."""
 
     place: Place
     steps: tuple[Step, ...]
@@ -34,6 +41,7 @@ class Link(NamedTuple):
     matches_nulls: bool
     paddings: tuple[tuple[int, int], ...]
     """The link holds only if each of these tables has at least this `Filtered.paddings`."""
+    operator: str
 
 
 class Filtered:
@@ -68,7 +76,15 @@ def links_of(match: Match) -> Iterator[Link]:
     excluded.update(own_resolver.nullable if match.matches_nulls else ())
     for place in own.places:
         if place.table not in excluded:
-            yield Link(place, steps, other.places, other_steps, match.matches_nulls, paddings)
+            yield Link(
+                place,
+                steps,
+                other.places,
+                other_steps,
+                match.matches_nulls,
+                paddings,
+                match.operator,
+            )
 
 
 def joinable(link: Link, tables: Sequence[Filtered]) -> int | None:
@@ -89,8 +105,11 @@ def joinable(link: Link, tables: Sequence[Filtered]) -> int | None:
         bounds, shards = bounds_of(other.route, place.column, link.other_steps), other.shards
         starts, ends = indexes_of(shards & ~(shards << 1)), indexes_of(~shards & (shards << 1))
         for run in map(slice, starts, ends):
-            in_range |= own.overlapping(min(bounds.lowers[run]), max(bounds.uppers[run]))
-        for predicate, columns in () if link.other_steps else other.predicates:
+            low = LOWEST if "<" in link.operator else min(bounds.lowers[run])
+            high = HIGHEST if ">" in link.operator else max(bounds.uppers[run])
+            in_range |= own.overlapping(low, high)
+        is_same = link.operator == "=" and not link.other_steps
+        for predicate, columns in other.predicates if is_same else ():
             if place.column in columns:
                 in_range &= predicate.may_be(TRUE, partial(_in_place_of, place, link, route))
         found |= in_range

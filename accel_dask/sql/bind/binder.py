@@ -62,6 +62,7 @@ from accel_dask.sql.nodes import (
     column_at,
     conjuncts_of,
     has_only,
+    inequalities_of,
     is_array_query,
     is_by_chance,
     names_in,
@@ -126,6 +127,8 @@ class Match(NamedTuple):
 
     The equality then restricts `a` only if a filter rejects the NULLs with which the join pads `b`.
     """
+    operator: str = "="
+    """How the key `own` must compare with the key `other`, if they need not be equal."""
 
 
 class Bindings(NamedTuple):
@@ -572,6 +575,7 @@ class _Binder:
         for condition in conditions:
             self._push_down(condition, members, classes)
             self._match_subquery(condition, members, classes)
+            self._match_limits(condition, Resolver(condition.scope, members, classes))
 
     def _push_down(
         self,
@@ -630,6 +634,24 @@ class _Binder:
             item = Condition(bare(select.expressions[0]), inner)
             equality = Equality(Condition(node.this, condition.scope), item)
             self._match([equality], members, inner.members, classes)
+
+    def _match_limits(self, condition: Condition, resolver: Resolver) -> None:
+        """Record a comparison with a scalar subquery, as in `a.x >= (SELECT min(y) FROM b)`."""
+        limits = []
+        for own, operator, other in inequalities_of(condition.expression):
+            select = other.unnest() if isinstance(other, exp.Subquery | exp.Paren) else other
+            if (inner := self.scopes.get(id(select))) and len(select.expressions) == 1:
+                item = bare(select.expressions[0])
+                is_extreme = isinstance(item, exp.Min | exp.Max) and has_only(item, "this")
+                key = item.this if is_extreme else item
+                partner = key, Resolver(inner, inner.members)
+                kind = inner.type_of(key) if isinstance(key, exp.Column) else UNKNOWN
+                limits.append((Match((own, resolver), partner, False, False, operator), kind))
+        # BETWEEN converts all operands to one type, so one end can round the numbers of the other.
+        is_exact = not isinstance(condition.expression, exp.Between) or (
+            len(limits) == 2 and limits[0][1] and limits[0][1] == limits[1][1]
+        )
+        self.matches += [match for match, kind in limits if is_exact or kind.is_time]
 
 
 def _where_of(select: exp.Expr, joined: Joined) -> list[Condition]:

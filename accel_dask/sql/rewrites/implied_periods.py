@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import filterfalse
-from typing import Final
 
 from sqlglot import exp
 
@@ -19,18 +18,13 @@ from accel_dask.sql.bind.known_values import Bounds, RangeCompiler, changes_zone
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.compose import Sql, String, concatenated
 from accel_dask.sql.constants import TIMES, conversion_of
-from accel_dask.sql.nodes import clauses_of, conditions_of, has_only
+from accel_dask.sql.nodes import clauses_of, conditions_of, inequalities_of
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.clock import time_literal, time_text
 from accel_dask.sql.rewrites.constant_columns import must_keep_text
 from accel_dask.sql.rewrites.min_max import TIME_COLUMNS, monotonic_operand
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import Edit, Values, span_of
-
-_BOUNDS: Final[dict[type[exp.Expr], tuple[str, ...]]] = {
-    exp.EQ: (">=", "<="), exp.GT: (">",), exp.GTE: (">=",), exp.LT: ("<",), exp.LTE: ("<=",),
-}  # fmt: skip
-_MIRRORED: Final = str.maketrans("<>", "><")
 
 
 def period_edits(names: Names) -> Iterator[Edit]:
@@ -44,7 +38,7 @@ def period_edits(names: Names) -> Iterator[Edit]:
         for clause in clauses_of(select, "joins", "where"):
             for conjunct in conditions_of(clause):
                 added = []
-                for time, operator, other in _comparisons(conjunct):
+                for time, operator, other in inequalities_of(conjunct):
                     is_unknown = other.find(exp.Column) or any(map(changes_zone, other.walk()))
                     is_join = is_unknown and _can_filter(clause, time, names)
                     span, bounds = span_of(time), is_join and ranges.bounds(other)
@@ -68,16 +62,6 @@ def _bound(bounds: Callable[[Values], Bounds], operator: str, assumptions: Assum
 
 def _has_from(select: exp.Expr) -> bool:
     return bool(select.args.get("from_"))
-
-
-def _comparisons(node: exp.Expr) -> Iterator[tuple[exp.Expr, str, exp.Expr]]:
-    """Yield each inequality that `node` implies, as its left side, operator and right side."""
-    if isinstance(node, exp.Between) and has_only(node, "this", "low", "high"):
-        yield node.this, ">=", node.args["low"]
-        yield node.this, "<=", node.args["high"]
-    for operator in _BOUNDS.get(type(node), ()):
-        yield node.this, operator, node.expression
-        yield node.expression, operator.translate(_MIRRORED), node.this
 
 
 def _can_filter(clause: exp.Expr, time: exp.Expr, names: Names) -> bool:

@@ -63,7 +63,7 @@ def world() -> Iterator[SpreadWorld]:
         ("JOIN dates ON k = key WHERE year * 100 + month BETWEEN 199712 AND 199801", 2),
         ("JOIN dates ON k = key WHERE 23966 = 12 * year + month - 1", 1),
         ("JOIN dates ON k = key WHERE (1998 - year) * 12 - month IN (0, -1)", 2),
-        ("JOIN dates ON k = key WHERE year * 100 + k = 20169801", 13),
+        ("JOIN dates ON k = key WHERE year * 100 + k = 20169801", 1),
         ("LEFT JOIN dates ON k = key WHERE year * 100 + month = 199703", 1),
         ("LEFT JOIN dates ON k = key AND year = 1997 WHERE (year + month = 0) IS NOT FALSE", 13),
         ("JOIN dates ON k = key WHERE year IN (1996, 1998) AND month <= 3", 2),
@@ -94,6 +94,20 @@ def world() -> Iterator[SpreadWorld]:
         ("WHERE k IN (SELECT key FROM dates WHERE year = 1997)", 4),
         ("WHERE k IN (SELECT key FROM dates WHERE year = 1997) OR k % 2 = 1", 13),
         ("WHERE k IN (SELECT key - 10000 FROM dates WHERE year = 1997)", 13),
+        ("WHERE k >= (SELECT min(key) FROM dates WHERE year = 1998)", 4),
+        ("WHERE (SELECT max(key) FROM dates WHERE year = 1996) >= k", 5),
+        ("WHERE k > (SELECT max(key) FROM dates WHERE key < 19970101 AND year > 0)", 12),
+        ("WHERE k = (SELECT key FROM dates WHERE day = '1997-05-05')", 1),
+        ("WHERE k >= (SELECT min(key) FROM dates WHERE year = 2020)", 1),
+        ("WHERE k >= (SELECT min(key) FROM dates WHERE year = 1998) OR k % 2 = 1", 13),
+        ("WHERE k >= (SELECT min(key) - 10000 FROM dates WHERE year = 1998)", 13),
+        ("WHERE k >= (SELECT count(key) FROM dates WHERE year = 1998)", 13),
+        ("WHERE k BETWEEN (SELECT min(key) FROM dates WHERE year = 1998) AND 1e9::FLOAT", 13),
+        (
+            """WHERE k BETWEEN (SELECT min(key) FROM dates WHERE year = 1997)
+            AND (SELECT max(key) FROM dates WHERE year = 1997)""",
+            4,
+        ),
         ("WHERE EXISTS (SELECT 1 FROM dates WHERE key = k AND year = 1997)", 4),
         ("WHERE EXISTS (SELECT count(*) FROM dates WHERE key = k AND year = 1997)", 13),
         ("WHERE NOT EXISTS (SELECT 1 FROM dates WHERE key = k AND year = 1997)", 13),
@@ -153,6 +167,8 @@ def gateway() -> Iterator[PlanningGateway]:
         "calendar c LEFT JOIN events e ON e.sold = c.day WHERE {}",
         "events e JOIN calendar c ON CAST(e.ts AS DATE) = c.day WHERE {}",
         "events e LEFT JOIN calendar c ON (DATE(e.ts)) = (DATE(c.day)) WHERE {}",
+        """events e WHERE sold >= (SELECT min(c.day) FROM calendar c WHERE {0})
+        AND DATE(ts) <= (SELECT max(c.day) FROM calendar c WHERE {0})""",
         "events e WHERE sold IN (SELECT c.day FROM calendar c WHERE {})",
         "events e WHERE DATE(ts) = ANY (SELECT c.day FROM calendar c WHERE {})",
         """events e LEFT JOIN calendar c ON e.sold = c.day
@@ -165,6 +181,30 @@ def test_every_dialect_reads_one_month(gateway: PlanningGateway, dialect: str, s
         plan = gateway.plan(sql, dialect)
         assert [used.shards for used in plan.datasets] == [1, 1]
         assert gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
+
+
+def test_random_limits_from_a_calendar(gateway: PlanningGateway) -> None:
+    limits = [
+        "SELECT {f}(day) FROM calendar WHERE {w}",
+        "SELECT {f}(day) FROM calendar WHERE {w} AND n = 1",
+        "SELECT day FROM calendar WHERE {w} ORDER BY day DESC LIMIT 1",
+        "SELECT {f}(date_trunc('year', day)) FROM calendar WHERE {w}",
+        "SELECT {f}(day) FROM calendar WHERE {w} UNION SELECT DATE '2024-01-05' ORDER BY 1 LIMIT 1",
+        "SELECT {f}(day) FROM (SELECT 1) LEFT JOIN calendar ON {w}",
+        "SELECT {f}(day) FROM ((FROM calendar WHERE {w}) UNION SELECT DATE '2024-01-05', 1, '')",
+    ]  # fmt: skip
+    filters = ["label = '2024-02'", "label > '2024-02'", "day < '2024-01-20'", "day IS NULL"]
+    sources = ["events WHERE", "(SELECT 1) LEFT JOIN events ON true WHERE", "events WHERE NOT"]
+    rng, pruned = random.Random(0), 0
+    for _ in range(150):
+        limit = rng.choice(limits).format(f=rng.choice(["min", "max"]), w=rng.choice(filters))
+        test = rng.choice(["< {}", "<= {}", "= {}", ">= {}", "> {}", "BETWEEN {} AND '2024-04-01'"])
+        where = f"{rng.choice(['ts', 'sold'])} {test.format(f'({limit})')}"
+        sql = f"SELECT count(*), count(n) FROM {rng.choice(sources)} {where}"
+        plan = gateway.plan(sql)
+        assert gateway.world.run(plan) == gateway.world.expected(sql), sql
+        pruned += plan.datasets[1].shards < plan.datasets[1].total_shards
+    assert pruned > 30
 
 
 def test_random_outer_joins_with_a_calendar(gateway: PlanningGateway) -> None:
