@@ -22,6 +22,7 @@ from accel_dask.model.datasets.measures.bitmaps import (
     with_any_bounds,
     with_dictionary,
 )
+from accel_dask.model.datasets.measures.measure import SKETCH
 from accel_dask.model.datasets.measures.syntax import parse_expression
 from accel_dask.model.datasets.rollup import Dimension, describe_rollup, without_implied
 from accel_dask.model.names import folded
@@ -51,7 +52,7 @@ from accel_dask.query_planner.rollup.trials import (
 )
 from accel_dask.query_planner.rollup.variants import is_current
 from accel_dask.sql.nodes import own_select
-from accel_dask.sql.types import Type
+from accel_dask.sql.types import Kind, Type
 
 
 class RollupStatus(NamedTuple):
@@ -236,6 +237,15 @@ class _Table:
                 return (
                     f"use {column.name} only in date_trunc, or in a range whose ends are constants "
                     "or parameters"
+                )
+        names = self.plan.statement
+        for call in names.parsed.calls.get(SKETCH, ()) if names else ():
+            _, counted = (names and names.table_column(call.this)) or (None, None)
+            is_hashed = counted and Type.of(counted.type).kind not in {Kind.FLOAT, Kind.ENUM}
+            if counted and is_hashed and Dimension(counted.name) in self.required.dimensions:
+                return (
+                    f"declare a rollup with the measure {SKETCH}({counted.name}) in place of the "
+                    f"dimension {counted.name}, because automatic rollups do not use that measure"
                 )
         return "group and filter by fewer columns, or use columns with fewer distinct values"
 

@@ -66,6 +66,7 @@ from accel_dask.sql.calls import (
     without_filter,
 )
 from accel_dask.sql.compose import Sql, identifier
+from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.frontends.duckdb.implicit_names import (
     UNNAMED_FIELD,
     is_unnamed_field,
@@ -103,6 +104,7 @@ _LATER: Final = ("having", "windows", "qualify", "distinct", "order")
 _JOIN: Final = "write it as a join"
 _AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table's named columns"
 _UNWRAP: Final = "name the table in the FROM clause of the SELECT that aggregates it"
+_GROUP_FIRST: Final = "aggregate them with GROUP BY in a subquery, and pivot its result"
 _ALIAS: Final = "add an alias with AS"
 _REFUSED: Final = (
     exp.Unnest,
@@ -260,6 +262,11 @@ class RollupMatch:
             readers = filter(None, map(own_select, readers_of(select, names)))
             if any(calls_in(item) for reader in readers for item in reader.expressions):
                 raise NoMatch("the table is in a subquery that cannot be merged", _UNWRAP)
+            pivots = (one for one in text.parsed.find_all(exp.Pivot) if not one.unpivot)
+            sources = (one.this or one.parent for one in pivots)
+            owners = (cte_of(one) if isinstance(one, exp.Table) else one for one in sources)
+            if any(owner and owner is select.parent for owner in owners):
+                raise NoMatch("PIVOT aggregates the table's rows", _GROUP_FIRST)
             raise NoMatch("the query returns individual rows rather than groups", _AGGREGATE)
 
     def edits(self, rollup: RollupTable) -> list[Edit]:

@@ -108,6 +108,27 @@ def with_distinct(sql: str, *rollups: str, **distinct: int) -> str:
     return rollup_advice(sql, replace(context, routing=routing))
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "pivot ({}) on kind in (1, 2) using sum(x)",
+        "from ({}) pivot (sum(x) for kind in (1, 2))",
+        "with e as ({}) pivot e on kind in (1, 2) using sum(x)",
+    ],
+)
+def test_the_remedy_for_a_pivot_makes_it_read_a_rollup(sql: str) -> None:
+    rollup = "kinds: s, kind; sum(x)"
+    assert "GROUP BY" in advice(sql.format("select s, kind, x from events"), rollup)
+    assert not advice(sql.format("select s, kind, sum(x) as x from events group by all"), rollup)
+
+
+def test_an_approximate_count_of_many_values_is_suggested_as_a_measure() -> None:
+    sql, measure = "select approx_count_distinct(s) from events", "approx_count_distinct(s)"
+    assert measure in with_distinct(sql, s=10**9)
+    assert measure not in with_distinct(sql, s=2)
+    assert not advice(sql, f"sketch: kind; {measure}")
+
+
 @pytest.mark.parametrize("rollups", [(), ("other: d; count(*)", "fitting: kind; count(*)")])
 def test_a_reason_about_the_statement_outranks_missing_dimensions(rollups: tuple[str, ...]) -> None:
     sql = "select count(kind)::float(3) from events"
