@@ -8,6 +8,7 @@ import io
 import random
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import product
 
 import duckdb
 import pyarrow as pa
@@ -216,6 +217,19 @@ def test_generated_period_prunes_in_a_session_time_zone(zone: str) -> None:
                 plan = own.plan(sql := sql.format(a=a, b=b), f"postgres:{zone}")
                 assert own.world.relation(plan).fetchall() == local.sql(sql).fetchall(), sql
                 assert plan.datasets[0].shards <= 8, sql
+
+
+@pytest.mark.parametrize("unit", ["hour", "day", "week", "month", "quarter", "decade", "days"])
+def test_join_on_a_converted_time_keeps_its_rows(unit: str) -> None:
+    rows = "SELECT TIMESTAMPTZ '2019-12-20 00:00:00+00' + to_hours(i) AS ts FROM range(3000) t(i)"
+    starts = ["2019-12-30", "2020-01-01", "2020-02-01"]
+    with planning_gateway(1, {}, tables={"t": (rows, "month(ts)")}) as own:
+        for zone, start in product(("Pacific/Kiritimati", "Pacific/Pago_Pago"), starts):
+            local = f"date_trunc('{unit}', timezone('{zone}', ts))"
+            for time, sign in product((local, f"timezone('{zone}', {local})::DATE"), ("=", "<=")):
+                days = f"(VALUES (TIMESTAMP '{start}')) v(d)"
+                sql = f"SELECT count(*) AS n FROM t, {days} WHERE {time} {sign} d"
+                assert own.world.run(own.plan(sql)) == own.world.expected(sql), sql
 
 
 def test_local_series_from_the_clock_prunes(gateway: PlanningGateway) -> None:
