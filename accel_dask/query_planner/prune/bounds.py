@@ -46,8 +46,6 @@ IF_FINITE: Final = ("if finite",)
 """A step after which a value is known only in the shards whose times are all finite."""
 DIGITS: Final = "digits"
 """The step `(DIGITS, n)` is a cast that preserves the numbers with up to `n` integer digits."""
-QUARTER: Final = "%q"
-"""Stands for the quarter in the step `("format", pattern)`. `strftime` has no such code."""
 YEAR_PARTS: Final = {"year": "%Y", "isoyear": "%G", "yearweek": "%G%V"}
 """The date parts that never decrease, each with its key in `NUMBERINGS`."""
 _FOUR_DIGITS: Final = 1000
@@ -309,7 +307,7 @@ def _step_range(step: Step, lower: Bound, upper: Bound) -> tuple[Bound, Bound]: 
         case ("format", pattern) if (
             isinstance(lower, int) and isinstance(upper, int) and _year(lower) >= _FOUR_DIGITS
         ):
-            return _formatted(lower, pattern), _formatted(upper, pattern)
+            return f"{datetime_of(lower):{pattern}}", f"{datetime_of(upper):{pattern}}"
         case (part,):
             return _cyclic(part, lower, upper)
         case _:
@@ -326,11 +324,6 @@ def _moved(bound: Bound, by: int, unknown: Bound) -> Bound:
 
 def _year(at: int) -> int:
     return calendar_day(at).year
-
-
-def _formatted(at: int, pattern: str) -> str:
-    time = datetime_of(at)
-    return time.strftime(pattern.replace(QUARTER, str((time.month + 2) // 3)))
 
 
 def _months_later(lower: Bound, upper: Bound, count: int) -> tuple[Bound, Bound]:

@@ -8,7 +8,7 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE, QUARTER, YEAR_PARTS
+from accel_dask.query_planner.prune.bounds import DIGITS, IF_FINITE, YEAR_PARTS
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.sources import Operand, Step, kind_of
 from accel_dask.sql.constants import (
@@ -38,7 +38,7 @@ Terms = list[tuple[int, Operand | Evaluator]]
 """The factor of each integer column or constant in a sum."""
 
 _PARTS: Final = frozenset([*YEAR_PARTS, "quarter", "month", "week", "day"])
-_FIELD_ORDERS: Final = ("%Y%m%d%H%M%S", "%G%V%u", f"%Y{QUARTER}")
+_FIELD_ORDERS: Final = ("%Y%m%d%H%M%S", "%G%V%u")
 """A format preserves the order of times if its fields are the first ones of such a sequence."""
 _UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
 _WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamp_ns", "timestamptz"])
@@ -93,11 +93,6 @@ def terms_of(node: exp.Expr, resolve: Resolve, factor: int = 1, depth: int = 0) 
 
 def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
     """Return the operand for a time as a string, or for a number as another type."""
-    match node:
-        case exp.DPipe(this=exp.TimeToStr() as text, expression=exp.Quarter() as quarter):
-            node, suffix = (text, QUARTER) if quarter.this == text.this else (node, "")
-        case _:
-            suffix = ""
     to, is_format = _cast_type(node), isinstance(node, exp.TimeToStr)
     is_trunc = called(node) == "trunc" and has_only(node, "this")
     if (inner := operand_of(node.this, resolve) if to or is_format or is_trunc else None) is None:
@@ -111,7 +106,7 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
             return inner._replace(kind=kind, scale=0)
         return _exactly_cast(inner, declared_type(node.args["to"])) if to else None
     if is_format and has_only(node, "this", "format") and node.args["format"].is_string:
-        pattern = node.args["format"].name + suffix
+        pattern = node.args["format"].name
     else:
         pattern = "%Y-%m-%d" if (inner.kind, to) == ("date", "VARCHAR") else ""
     fields = "".join(f"%{piece[:1]}" for piece in pattern.split("%")[1:])

@@ -404,8 +404,6 @@ STRINGS = (
     "strftime(t, '%m-%Y')",
     "strftime(t, '%G-%V')",
     "strftime(t, '%Y-%V')",
-    "strftime(t, '%Y-0') || quarter(t)",
-    "strftime(t, '%Y-0') || quarter(other)",
     "CAST(t AS VARCHAR)",
     "CASE WHEN isfinite(t::TIMESTAMP) THEN strftime(t::TIMESTAMP, '%Y-%m-%d') END",
     "CASE WHEN isinf(t) THEN '2024-03' ELSE strftime(t, '%Y-%m') END",
@@ -476,7 +474,7 @@ def test_random_sums_of_columns_lose_no_row() -> None:
     "function",
     [
         *("yearweek(t)", "isoyear(t)", "week(t)", "isoyear(t) * 100 + week(t)"),
-        *("strftime(t, '%G-W%V-%u')", "strftime(t, '%Y-Q') || quarter(t)"),
+        "strftime(t, '%G-W%V-%u')",
         "TRY_CAST(strftime(t, '%G%V') AS INTEGER)",
     ],
 )
@@ -518,7 +516,6 @@ def test_weeks_at_the_turn_of_a_year_keep_their_shards(function: str, kind: str)
         ("duckdb", "if(isinf(sold), 'never', strftime(sold, '%Y-%m')) = '2024-03'"),
         ("postgres", "to_char(sold, 'YYYY-MM') = '2024-03'"),
         ("postgres", "to_char(sold, 'IYYY-\"W\"IW') = '2024-W11'"),
-        ("postgres", "to_char(sold, 'YYYY-\"Q\"Q') = '2024-Q2'"),
         ("postgres", "extract(isoyear FROM sold) = 2024 AND extract(week FROM sold) = 11"),
         ("postgres:Asia/Tokyo", "to_char(sold, 'IYYYIW')::int = 202411"),
         ("mysql", "date_format(sold, '%Y-%m-01') = '2024-03-01'"),

@@ -344,8 +344,6 @@ def _to_char(context: Context, value: Value, pattern: Value) -> Value:
         else:
             pieces += (_formatted(found, local.sql) for found in run)
     whole = Sql("concat({})", listed(pieces)) if pieces[1:] or not is_plain else pieces[0]
-    if len(pieces) == 2:  # Unlike concat, this preserves NULL, so the planner can find its range.
-        whole = Sql("({} || {})", *pieces)
     found = composed("CASE WHEN isfinite({0}) THEN {whole} END", types.TEXT, local, whole=whole)
     is_number = all(_layout(one) in _DIGIT_CODES.values() for one in _FORMAT.finditer(text))
     return replace(found, sql=Digits("{}", found.sql)) if is_number else found
