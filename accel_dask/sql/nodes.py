@@ -160,6 +160,15 @@ def outermost(node: exp.Expr, *wrappers: type[exp.Expr]) -> exp.Expr:
     return node
 
 
+def treats_null_as_false(condition: exp.Expr) -> bool:
+    """Return whether it makes no difference if `condition` is NULL instead of false."""
+    condition = outermost(condition, exp.And, exp.Or, exp.Paren)
+    owner = condition.parent
+    if isinstance(owner, exp.If) and condition.arg_key == "this":
+        return not (isinstance(owner.parent, exp.Case) and owner.parent.this)
+    return isinstance(owner, exp.Where | exp.Join)
+
+
 def is_cast(node: exp.Expr) -> bool:
     """Return whether `node` is a CAST or a TRY_CAST that has only an operand and a type."""
     return isinstance(node, exp.Cast) and has_only(node, "this", "to", "safe")

@@ -40,8 +40,8 @@ from accel_dask.sql.nodes import (
     conjuncts_of,
     count_of,
     has_only,
-    outermost,
     own_select,
+    treats_null_as_false,
     unparenthesized,
 )
 
@@ -283,7 +283,7 @@ class Partitioning:
                 if not is_row and not (own.may_be_null or theirs[at].may_be_null):
                     return True
                 if not is_row or (own.has_nulls_together and theirs[at].has_nulls_together):
-                    return _treats_null_as_false(test)
+                    return treats_null_as_false(test)
         return False
 
     def placed(self, node: exp.Expr, columns: Columns) -> Placed | None:
@@ -462,14 +462,6 @@ def check_repeatable(parts: Iterable[exp.Expr], computed: frozenset[int] = froze
         for row in filter(None, (row_of(n) for n in nodes if isinstance(n, exp.Func))):
             if row.is_aggregate and not row.ignores_order:
                 raise NotMergeable(f"{row.name} depends on the row order")
-
-
-def _treats_null_as_false(condition: exp.Expr) -> bool:
-    condition = outermost(condition, exp.And, exp.Or, exp.Paren)
-    owner = condition.parent
-    if isinstance(owner, exp.If) and condition.arg_key == "this":
-        return not (isinstance(owner.parent, exp.Case) and owner.parent.this)
-    return isinstance(owner, exp.Where)
 
 
 def _is_order_ignored(query: exp.Expr) -> bool:

@@ -53,7 +53,13 @@ from accel_dask.sql.frontends.duckdb.parameters import (
 from accel_dask.sql.frontends.duckdb.parse import has_room
 from accel_dask.sql.functions.table import CLOCK_FUNCTIONS, CLOCK_WORDS
 from accel_dask.sql.lexer.fingerprint import is_scannable
-from accel_dask.sql.nodes import GROUPING_SETS, bare, has_only, outermost, unparenthesized
+from accel_dask.sql.nodes import (
+    GROUPING_SETS,
+    bare,
+    has_only,
+    treats_null_as_false,
+    unparenthesized,
+)
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import COMPARISONS, Term, time_function
@@ -302,7 +308,7 @@ class _Compiler:
             # Whether a statement fails must not depend on the statistics of hidden rows.
             if not found or (self._has_definitions and any(x.can_overflow for x in found.steps)):
                 continue
-            if any(step.domain for step in found.steps) and not _treats_null_as_false(comparison):
+            if any(step.domain for step in found.steps) and not treats_null_as_false(comparison):
                 continue
             key = names.bindings.find(found.column)
             # An outer SELECT might group by the function, and then lacks the column.
@@ -363,11 +369,6 @@ def _filters_rows(comparison: exp.Expr) -> bool:
     is_chained = isinstance(comparison.parent, exp.Predicate)
     is_filter = isinstance(clause, exp.Where | exp.Join)
     return is_filter and has_text and is_plain and not (is_pattern or is_chained)
-
-
-def _treats_null_as_false(condition: exp.Expr) -> bool:
-    condition = outermost(condition, exp.And, exp.Or, exp.Paren)
-    return isinstance(condition.parent, exp.Where) or condition.arg_key == "on"
 
 
 def _is_replaceable(node: exp.Expr) -> bool:
