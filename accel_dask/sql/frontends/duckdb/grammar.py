@@ -33,6 +33,8 @@ _AS_WRITTEN: Final = {
     kind.sql_name(): kind.from_arg_list for kind in (exp.AnyValue, exp.Lower, exp.Upper)
 }
 """Builders for the calls that sqlglot would change. It makes one node of `upper(hex(x))`."""
+_TAKE_A_QUERY: Final = frozenset([TokenType.ARRAY, TokenType.EXISTS])
+"""The keywords that sqlglot parses as functions if a parenthesized query is their operand."""
 
 
 def _call(
@@ -185,11 +187,21 @@ class Parser(SpanParser):
         has_nulls = last_words in {("NULLS", "FIRST"), ("NULLS", "LAST")}
         return self._with_spelling(self._index - 2, node) if has_nulls else node
 
-    def _parse_limit(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+    def _parse_select_or_expression(self, alias: bool = False) -> exp.Expr | None:
+        """Parse an argument. In `EXISTS ((...) LIMIT 1)`, the clause is a part of the query."""
+        takes_query = self._tokens[self._index - 2].token_type in _TAKE_A_QUERY
+        is_first = self._prev.token_type is TokenType.L_PAREN
+        node = super()._parse_select_or_expression(alias)
+        return self._parse_query_modifiers(node) if takes_query and is_first else node
+
+    def _parse_limit(
+        self, this: exp.Expr | None = None, *args: Any, **kwargs: Any
+    ) -> exp.Expr | None:
         first = self._index
-        found = super()._parse_limit(*args, **kwargs)
+        found = super()._parse_limit(this, *args, **kwargs)
         if isinstance(found, exp.Fetch):
             found = _limit_of(found)
+            found.set("this", this)  # sqlglot drops the argument of a call that precedes FETCH.
         return self._with_span(first, found) if isinstance(found, exp.Limit) else found
 
     def _parse_offset(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
