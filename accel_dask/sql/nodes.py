@@ -132,6 +132,18 @@ def clauses_of(query: exp.Expr, *names: str) -> list[exp.Expr]:
     return [part for value in values for part in (value if isinstance(value, list) else [value])]
 
 
+def outer_clauses(query: exp.Expr, *names: str) -> list[exp.Expr]:
+    """Return the clauses `names` that follow parentheses around `query`.
+
+    DuckDB evaluates them in the scope of `query`.
+    """
+    found, node = [], query.parent
+    while isinstance(node, exp.Subquery):
+        found += clauses_of(node, *names)
+        node = node.parent
+    return found
+
+
 def distinct_keys(select: exp.Select) -> list[exp.Expr]:
     """Return the expressions of DISTINCT ON, or an empty list."""
     on = distinct.args.get("on") if (distinct := select.args.get("distinct")) else None

@@ -66,6 +66,7 @@ from accel_dask.sql.nodes import (
     is_array_query,
     is_by_chance,
     names_in,
+    outer_clauses,
 )
 from accel_dask.sql.types import BIGINT, UNKNOWN, Type
 
@@ -661,9 +662,10 @@ def _where_of(select: exp.Expr, joined: Joined) -> list[Condition]:
 
 def _has_only_matching_rows(select: exp.Expr) -> bool:
     """Return whether `select` is certainly empty if no row passes WHERE. An aggregate is not."""
-    return has_only(select, "expressions", "from_", "joins", "where", "limit") and all(
-        isinstance(part, _PLAIN_ITEMS) for item in select.expressions for part in item.walk()
-    )
+    is_plain = has_only(select, "expressions", "from_", "joins", "where", "limit")
+    parts = (part for item in select.expressions for part in item.walk())
+    is_plain = is_plain and not outer_clauses(select, "order")
+    return is_plain and all(isinstance(part, _PLAIN_ITEMS) for part in parts)
 
 
 def _table_output(instance: int, columns: tuple[Column, ...]) -> Output:

@@ -25,11 +25,11 @@ from accel_dask.sql.nodes import (
     BASIC_COMPARISONS,
     aliased_expressions,
     aliases_of,
-    clauses_of,
     column_at,
     equated,
     is_cast,
     is_joined_list,
+    outer_clauses,
     unparenthesized,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -242,10 +242,7 @@ class SelectScope:
 
         DuckDB evaluates such a key as a part of the SELECT, in which it can even aggregate.
         """
-        node, keys = self.select.parent, list[exp.Expr]()
-        while isinstance(node, exp.Subquery):
-            keys += [one.this for order in clauses_of(node, "order") for one in order.expressions]
-            node = node.parent
+        keys = [x.this for order in outer_clauses(self.select, "order") for x in order.expressions]
         names = self.names.columns_of(self.select).order_names if keys else ()
         return not all(ordered_by(key, names) or is_by_all(key) for key in keys)
 

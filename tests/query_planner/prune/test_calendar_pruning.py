@@ -122,6 +122,12 @@ def test_only_the_shards_of_the_period_are_read(world: SpreadWorld, rest: str, s
         assert (orders.shards, orders.rollup, dates.shards) == (shards, rollup, 1)
 
 
+def test_aggregate_in_an_outer_order_makes_exists_true(world: SpreadWorld) -> None:
+    query = "(SELECT 1 FROM dates WHERE key = k AND year = 1997) ORDER BY count(*)"
+    sql = f"SELECT count(*) FROM orders WHERE EXISTS ({query})"
+    assert world.answer(sql) == world.expected(sql)
+
+
 @pytest.mark.parametrize(
     ("source", "shards"),
     [
