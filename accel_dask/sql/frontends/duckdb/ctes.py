@@ -9,6 +9,7 @@ from sqlglot import exp
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import folded
+from accel_dask.sql.nodes import outer_clauses
 
 CTE: Final = "cte"
 """The `meta` key that stores the CTE to which a table node refers."""
@@ -28,12 +29,15 @@ def find_ctes(tree: exp.Expr) -> None:
     """Record the CTE that each table in `tree` refers to.
 
     Raises:
-        UnsupportedQuery: If a reference within a recursive CTE is ambiguous.
+        UnsupportedQuery: If a reference within a recursive CTE is ambiguous, or is outside
+            the parentheses around its WITH clause.
     """
     pending: list[tuple[exp.Expr, Mapping[str, exp.CTE | None]]] = [(tree, {})]
     while pending:
         node, visible = pending.pop()
         with_ = node.args.get("with_")
+        if with_ is not None:
+            _check_outer_clauses(node, {folded(cte.alias) for cte in with_.expressions})
         for cte in with_.expressions if with_ is not None else ():
             name, before = folded(cte.alias), visible
             visible = {**before, name: cte}
@@ -68,3 +72,14 @@ def find_ctes(tree: exp.Expr) -> None:
                     "CTE."
                 )
         pending += [(child, visible) for child in node.iter_expressions() if child is not with_]
+
+
+def _check_outer_clauses(query: exp.Expr, ctes: set[str]) -> None:
+    """Reject `(WITH c AS (...) SELECT ...) LIMIT (FROM c)`, in which DuckDB reads the CTE."""
+    for clause in outer_clauses(query, "order", "limit", "offset"):
+        for table in clause.find_all(exp.Table):
+            if not table.db and folded(table.name) in ctes:
+                raise UnsupportedQuery(
+                    f"The CTE {table.name} cannot be read outside the parentheses around its WITH "
+                    "clause. Move WITH in front of the parentheses."
+                )
