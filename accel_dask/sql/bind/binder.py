@@ -330,7 +330,10 @@ class _Binder:
     def _parenthesized(self, node: exp.Subquery) -> Output:
         self._check(node, "this", "alias", "with_", *_SOURCE_ARGS, *_TAIL_ARGS)
         output = self._query(node.this)
-        self._nested(node, _TAIL_ARGS, Joined())
+        # DuckDB evaluates the sort keys as a part of the SELECT inside the parentheses.
+        inner = self.scopes.get(id(node.unnest()), Joined())
+        self._record_order_items(node, inner.aliases)
+        self._nested(node, _TAIL_ARGS, inner)
         return output.sealed() if _is_limited(node) or node.args.get("sample") else output
 
     def _set_operation(self, node: exp.SetOperation) -> Output:

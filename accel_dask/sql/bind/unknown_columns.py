@@ -91,7 +91,9 @@ def _may_supply(source: Source, column: exp.Column) -> bool:
 def _is_bound_in_scope(node: exp.Expr, name: str, names: Names) -> bool:
     """Return whether DuckDB looks up the reference `node`, and only in the tables of its scope."""
     while (parent := node.parent) is not None:
-        if isinstance(parent, _OWN_RULES):
+        if isinstance(parent, _OWN_RULES) or (
+            isinstance(parent, exp.Subquery) and node.arg_key in {"order", "limit", "offset"}
+        ):
             return False
         if isinstance(parent, exp.With) and not _has_plain_ctes(parent, names):
             return False

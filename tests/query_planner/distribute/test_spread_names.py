@@ -151,6 +151,9 @@ OUTER_ORDERS = """
 (select leg from hops where x < 9 group by leg) order by count(*), 1
 (select leg + x from hops union all select 1) order by leg + x desc limit 3
 select sum(leg) from ((select leg from hops) order by x, 1 limit 5)
+(select leg from hops) order by acme.hops.x, 1 limit 5
+(select leg from hops) order by columns('x'), 1 limit 5
+(select columns('(leg)') as "my_\\1" from hops) order by my_leg limit 9
 select array((select leg from hops) order by x, 1 fetch first 5 rows only)
 select x from hops where exists ((select 1 from airlines where carrier > x) offset 1)
 """
