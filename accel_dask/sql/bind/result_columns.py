@@ -117,8 +117,14 @@ def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
 
 
 def is_by_all(by: exp.Expr) -> bool:
-    """Return whether the sort key `by` is the keyword ALL or `*`, and not a column called "all"."""
-    is_star = type(by) is exp.Star and not any(by.args.values())
+    """Return whether the sort key `by` stands for all result columns.
+
+    That is true of ALL, and of `*`, `t.*` or `COLUMNS(*)` if the clause has no other key.
+    """
+    order, star = by.find_ancestor(exp.Order, exp.Tuple), unparenthesized(by)
+    star = star.this if type(star) is exp.Columns and has_only(star, "this") else star
+    star = star.this if type(star) is exp.Column else star
+    is_star = type(star) is exp.Star and has_only(star) and not (order and order.expressions[1:])
     return is_star or (isinstance(by, exp.Var) and by.name.upper() == "ALL")
 
 

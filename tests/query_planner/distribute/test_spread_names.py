@@ -151,6 +151,10 @@ OUTER_ORDERS = """
 (select leg from hops where x < 9 group by leg) order by count(*), 1
 (select leg + x from hops union all select 1) order by leg + x desc limit 3
 select sum(leg) from ((select leg from hops) order by x, 1 limit 5)
+select sum(leg) from (select leg from hops order by hops.* limit 5)
+select sum(leg) from (select leg from hops order by columns(*) limit 5)
+select sum(n) from (select leg, count(*) as n from hops group by leg order by columns(*) limit 3)
+select leg from hops order by *, 1 limit 5
 (select leg from hops) order by acme.hops.x, 1 limit 5
 (select leg from hops) order by columns('x'), 1 limit 5
 (select columns('(leg)') as "my_\\1" from hops) order by my_leg limit 9
