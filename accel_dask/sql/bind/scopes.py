@@ -25,8 +25,10 @@ from accel_dask.sql.nodes import (
     BASIC_COMPARISONS,
     aliased_expressions,
     aliases_of,
+    clauses_of,
     column_at,
     equated,
+    is_array_query,
     is_cast,
     is_joined_list,
     outer_clauses,
@@ -223,7 +225,7 @@ class SelectScope:
         No two tables or subqueries may have the same name. The clause must not contain a PIVOT, a
         sample or a nested join. An ORDER BY outside the SELECT must not read its tables.
         """
-        if self._is_read_outside():
+        if self._is_read_outside() or self._is_alias_ignored():
             return False
         names = [source.name for source in self.sources if source.name]
         return len({*names}) == len(names) and all(
@@ -245,6 +247,15 @@ class SelectScope:
         keys = [x.this for order in outer_clauses(self.select, "order") for x in order.expressions]
         names = self.names.columns_of(self.select).order_names if keys else ()
         return not all(ordered_by(key, names) or is_by_all(key) for key in keys)
+
+    def _is_alias_ignored(self) -> bool:
+        """Return whether `ARRAY(SELECT ...)` sorts by `*`, or by a column that hides an alias."""
+        orders = [*clauses_of(self.select, "order"), *outer_clauses(self.select, "order")]
+        keys = (unparenthesized(one.this) for order in orders for one in order.expressions)
+        is_array = bool(orders) and is_array_query(self.select)
+        return is_array and any(
+            is_by_all(key) or (self.names_other_item(key) and self.resolve(key)) for key in keys
+        )
 
     @property
     def is_known(self) -> bool:

@@ -151,6 +151,9 @@ OUTER_ORDERS = """
 (select leg from hops where x < 9 group by leg) order by count(*), 1
 (select leg + x from hops union all select 1) order by leg + x desc limit 3
 select sum(leg) from ((select leg from hops) order by x, 1 limit 5)
+select array(select -x as x from hops order by x)
+select array(select -leg from (select leg from hops) h order by *)
+select array((select -x as x from hops) order by x limit 5)
 select sum(leg) from (select leg from hops order by hops.* limit 5)
 select sum(leg) from (select leg from hops order by columns(*) limit 5)
 select sum(n) from (select leg, count(*) as n from hops group by leg order by columns(*) limit 3)
