@@ -21,7 +21,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_w
 from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
 from accel_dask.sql.nodes import GROUPING_SETS, clauses_of, opaque_part, own_nodes
 from accel_dask.sql.printers.duckdb import numbered_text
-from accel_dask.sql.rewrites.inlining import Inputs, outer_sort_keys
+from accel_dask.sql.rewrites.inlining import Inputs, may_be_key, outer_sort_keys
 from accel_dask.sql.rewrites.pull_up import (
     Unsafe,
     is_result_column,
@@ -48,7 +48,7 @@ def _edits(scope: SelectScope, names: Names, clause: str) -> list[Edit]:
     if not any(_references(part, scope) for part in clauses_of(select, clause)):
         return []
     require(scope.is_simple and scope.is_known)
-    require(not opaque_part(select) and not is_part_of_name(select))
+    require(not opaque_part(select) and not is_part_of_name(select) and not may_be_key(select))
     if clause == "expressions":
         _check_items(scope, names)
     text, inputs = numbered_text(names.parsed), Inputs(select, names)

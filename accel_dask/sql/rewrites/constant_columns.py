@@ -23,7 +23,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name
 from accel_dask.sql.frontends.duckdb.parameters import aggregating_select
 from accel_dask.sql.nodes import bare, clauses_of, has_only
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.rewrites.inlining import Inputs, body_of
+from accel_dask.sql.rewrites.inlining import Inputs, body_of, may_be_key
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, parameter_of, span_of
 
 _MAX_ADDED_CHARACTERS: Final = 8192
@@ -77,7 +77,7 @@ def is_replaceable(subquery: exp.Expr, names: Names) -> bool:
 
 def must_keep_text(node: exp.Expr) -> bool:
     """Return whether `node` might be part of a column's name, or of a copy of a key."""
-    return is_part_of_name(node) or _may_be_key(node)
+    return is_part_of_name(node) or may_be_key(node)
 
 
 def _has_parameter(node: exp.Expr) -> bool:
@@ -108,7 +108,7 @@ def _is_in_period(node: exp.Expr, names: Names) -> bool:
     # An aggregate that is left with only outer columns would belong to the outer SELECT.
     if select is None or names.bindings.scopes[id(select)].outer is not None:
         return False
-    return not (node.find_ancestor(exp.Lambda) or is_part_of_name(node) or _may_be_key(select))
+    return not (node.find_ancestor(exp.Lambda) or is_part_of_name(node) or may_be_key(select))
 
 
 def _is_operand(node: exp.Expr, names: Names) -> bool:
@@ -122,21 +122,6 @@ def _is_operand(node: exp.Expr, names: Names) -> bool:
             and kind == names.type_of(bare(node.this.expressions[0])).plain
         )
     return parent is not None and any(one is node for one in operands_of(parent) or ())
-
-
-def _may_be_key(node: exp.Expr) -> bool:
-    """Return whether `node` might be in a copy of a key, which must equal the others.
-
-    That applies to grouping keys, and to the sort keys of a set operation.
-    """
-    while (parent := node.parent) is not None:
-        order = None if isinstance(parent, exp.Select) else parent.args.get("order")
-        if order is not None and order.find(exp.Select):
-            return True
-        if parent.args.get("group") and node.arg_key not in {"with_", "from_", "joins", "where"}:
-            return True
-        node = parent
-    return False
 
 
 def _of_column(column: exp.Column, names: Names, inputs: Mapping[int, Inputs]) -> exp.Expr | None:

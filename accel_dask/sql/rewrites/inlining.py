@@ -188,6 +188,21 @@ def outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:
         node = node.parent
 
 
+def may_be_key(node: exp.Expr) -> bool:
+    """Return whether `node` might be in a copy of a key, which must equal the others.
+
+    That applies to grouping keys, and to the sort keys of a set operation.
+    """
+    while (parent := node.parent) is not None:
+        order = None if isinstance(parent, exp.Select) else parent.args.get("order")
+        if order is not None and order.find(exp.Select):
+            return True
+        if parent.args.get("group") and node.arg_key not in {"with_", "from_", "joins", "where"}:
+            return True
+        node = parent
+    return False
+
+
 class Inputs:
     """The input columns of one SELECT. What applies to all of them is analyzed only once."""
 

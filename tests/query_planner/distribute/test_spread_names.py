@@ -134,6 +134,7 @@ select leg, sum(x) as k, k + 1 as y from hops group by rollup (leg)
 select leg + 1 as k, abs(k) from hops group by all order by abs(k) limit 3
 select leg + 1 as k from hops group by leg order by sum(k * x), 1
 select 1 as k, max(k) over () as y from hops order by k + max(k)
+select (select x as k where k > 1), count(*) from hops group by (select x as k where k > 1)
 """
 
 
