@@ -86,6 +86,14 @@ def test_ties_are_not_broken_by_hidden_values(twins: list[PlanningGateway], sql:
     assert one == other
 
 
+@pytest.mark.parametrize("twins", ["masked"], indirect=True)
+@pytest.mark.parametrize("value", ["(SELECT salary AS s).max()", "max((SELECT salary AS s).abs())"])
+def test_operand_of_a_dot_call_is_masked(twins: list[PlanningGateway], value: str) -> None:
+    for gateway in twins:
+        plan = gateway.plan(f"SELECT {value} AS x FROM staff GROUP BY id ORDER BY id", user=USER)
+        assert gateway.world.relation(plan).fetchall() == [(0,), (1,), (2,), (3,)]
+
+
 def test_column_that_nothing_names_is_not_in_scope(twins: list[PlanningGateway]) -> None:
     """This limits the effect of any implicit read that the other tests have missed."""
     (fragment,) = twins[0].plan("SELECT 4711 FROM staff WHERE id = 1", user=USER).fragments

@@ -388,7 +388,8 @@ def _column_edits(
         if node is source or id(node) in bindings.item_names or isinstance(node, exp.TableAlias):
             continue
         if isinstance(node, exp.Identifier):  # such as a key of USING, or `x` in `x.lower()`
-            is_own = isinstance(node.parent, exp.Alias | exp.Table) or names_function(node)
+            is_alias = isinstance(node.parent, exp.Alias) and node.arg_key == "alias"
+            is_own = is_alias or isinstance(node.parent, exp.Table) or names_function(node)
             require(is_own or folded(node.name) not in {*changed, wrapper.name})
         elif isinstance(node, exp.Star) and node.parent_select is select:
             require(isinstance(node.parent, exp.Count))
