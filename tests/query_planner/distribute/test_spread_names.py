@@ -134,6 +134,9 @@ select leg, sum(x) as k, k + 1 as y from hops group by rollup (leg)
 select leg + 1 as k, abs(k) from hops group by all order by abs(k) limit 3
 select leg + 1 as k from hops group by leg order by sum(k * x), 1
 select 1 as k, max(k) over () as y from hops order by k + max(k)
+select leg, (hops).to_json() as j from hops
+select (select max(n) from pairs where n < leg + 3).abs() as m from hops
+select (select max(acme.hops.x) from hops where x % 2 = 1).abs() as m
 select (select x as k where k > 1), count(*) from hops group by (select x as k where k > 1)
 """
 

@@ -97,6 +97,39 @@ class OperatorParser(LookaheadParser):
         if token not in _GENERAL
     }
 
+    def _parse_column_ops(self, this: exp.Expr | None) -> exp.Expr | None:
+        """Parse the subscripts, casts, fields and calls that follow an operand."""
+        while self._curr.token_type in self.BRACKETS:
+            this = self._parse_bracket(this)
+        while self._match_set((_T.DOT, _T.DCOLON)):
+            if self._prev.token_type is _T.DOT:
+                this = self._parse_after_dot(this)
+            else:
+                if not (to := self._parse_dcolon()):
+                    self.raise_error("Expected type")
+                this = self.build_cast(strict=True, this=this, to=to)
+            this = self._parse_bracket(this)
+        return this
+
+    def _parse_after_dot(self, this: exp.Expr | None) -> exp.Expr:
+        """Parse a field or a call.
+
+        In `t.x.f()`, the names become plain identifiers. sqlglot would also convert every column
+        in the operand of `(a + b).f()`, which would hide them from the binder.
+        """
+        field = self._parse_field(any_token=True, anonymous_func=True)
+        if isinstance(field, exp.Null | exp.Boolean):
+            field = self.expression(exp.Identifier(this=self._prev.text))
+        if isinstance(this, exp.Column) and isinstance(field, exp.Func | exp.Window):
+            this = this.to_dot(include_dots=False)
+        elif isinstance(this, exp.Column) and not this.args.get("catalog"):
+            table, db = this.args.get("table"), this.args.get("db")
+            return self.expression(exp.Column(this=field, table=this.this, db=table, catalog=db))
+        if isinstance(field, exp.Window):
+            field.set("this", self.expression(exp.Dot(this=this, expression=field.this)))
+            return field
+        return self.expression(exp.Dot(this=this, expression=field))
+
     def _parse_bitwise(self) -> exp.Expr | None:
         """Parse an operand of a comparison."""
         return self._parse_general(self._parse_arithmetic())
