@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Final
 
 from sqlglot import exp
 from sqlglot.parsers.duckdb import DuckDBParser
-from sqlglot.tokenizer_core import TokenType
+from sqlglot.tokenizer_core import Token, TokenType
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import quoted_text
@@ -94,6 +94,26 @@ class Parser(SpanParser):
     """The number of value combinations in the PIVOT that is being parsed."""
     _last_source: exp.Expr | None = None
     """The most recent FROM or JOIN node."""
+
+    def parse(self, raw_tokens: list[Token], sql: str) -> list[exp.Expr | None]:
+        """Parse statements, and check that their trees have every table that the text names.
+
+        sqlglot silently drops some of what it has parsed. DuckDB receives the text, so it would
+        read such a table without any check of the name or of the user's grants.
+        """
+        self._table_tokens = list[Token]()
+        trees = super().parse(raw_tokens, sql)
+        starts = {node.meta_get("start") for tree in trees if tree for node in tree.walk()}
+        for token in self._table_tokens:
+            if token.start not in starts:
+                self.raise_error("a query is not supported in this place", token)
+        return trees
+
+    def _parse_table_parts(self, *args: Any, **kwargs: Any) -> exp.Table | exp.Dot | None:
+        token, node = self._curr, super()._parse_table_parts(*args, **kwargs)
+        if node is not None:
+            self._table_tokens.append(token)
+        return node
 
     def _parse_plus(self) -> exp.Expr:
         """Parse a unary plus and keep it in the syntax tree.

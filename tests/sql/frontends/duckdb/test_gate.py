@@ -248,6 +248,13 @@ def test_sides_of_a_semi_join_need_different_names(source: str) -> None:
         gate(f"SELECT count(*) FROM {source}")
 
 
+def test_table_that_the_parser_drops_is_rejected() -> None:
+    sql = "SELECT CAST(x AS VARCHAR((FROM hidden))) FROM t"
+    with pytest.raises(InvalidQuery) as caught:
+        gate(sql)
+    assert caught.value.span == (sql.index("hidden"), sql.index(")"))
+
+
 def test_name_is_a_keyword_only_in_a_union() -> None:
     gate("SELECT 1 AS x UNION BY NAME (SELECT 2 AS x)")
     with pytest.raises(UnsupportedQuery):
