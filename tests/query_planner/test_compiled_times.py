@@ -256,6 +256,15 @@ def test_join_with_a_limited_time_keeps_its_rows(gateway: PlanningGateway, limit
     assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
 
 
+def test_limited_interval_can_exceed_its_limits_in_a_short_month() -> None:
+    rows = "SELECT TIMESTAMP '2023-02-25' + to_days(i) AS ts, 30 AS n FROM range(10) t(i)"
+    later = "least(greatest(to_days(n), INTERVAL 1 DAY), INTERVAL 1 MONTH)"
+    times = f"SELECT DISTINCT TIMESTAMP '2023-02-01' + {later} AS e FROM t, (SELECT 1 AS one)"
+    with planning_gateway(1, {}, tables={"t": (rows, "month(ts)")}) as own:
+        plan = own.plan(f"SELECT day(ts) AS d FROM t, ({times}) WHERE ts = e")
+        assert own.world.relation(plan).fetchall() == [(3,)]
+
+
 def test_months_added_to_the_last_days_of_a_month_keep_their_rows() -> None:
     rows = "SELECT TIMESTAMP '2024-04-29' + to_hours(i) AS started FROM range(72) t(i)"
     sql = f"SELECT count(*) AS n FROM {HOURS} JOIN t ON started = h + INTERVAL 1 MONTH"

@@ -154,7 +154,8 @@ class RangeCompiler:
                 are_limits = (
                     is_constant(x) and self._names.type_of(x) == kind for x in (low, high)
                 )
-                return [low, high] if kind and all(are_limits) else ()
+                # A larger interval can give an earlier time: a month can have fewer than 29 days.
+                return [low, high] if kind.is_time and all(are_limits) else ()
             case _:
                 return definitions_of(node, self._names)
 
