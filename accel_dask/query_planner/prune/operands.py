@@ -40,6 +40,8 @@ Terms = list[tuple[int, Operand | Evaluator]]
 _PARTS: Final = frozenset([*YEAR_PARTS, "quarter", "month", "week", "day"])
 _FIELD_ORDERS: Final = ("%Y%m%d%H%M%S", "%G%V%u")
 """A format preserves the order of times if its fields are the first ones of such a sequence."""
+_MAX_FORMAT: Final = 40
+"""The length of the longest format. A route stores two formatted times for each shard."""
 _UNITS: Final = frozenset(["year", "quarter", "month", "week", "day", "hour", "minute", "second"])
 _WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp", "timestamp_ns", "timestamptz"])
 _EXACT_DIGITS: Final = {"SMALLINT": 4, "INTEGER": 9, "BIGINT": 18, "DOUBLE": 15}
@@ -109,10 +111,15 @@ def _converted(node: exp.Expr, resolve: Resolve) -> Operand | None:
         pattern = node.args["format"].name
     else:
         pattern = "%Y-%m-%d" if (inner.kind, to) == ("date", "VARCHAR") else ""
+    return _applied(("format", pattern), "text", inner) if _is_ordered(pattern) else None
+
+
+def _is_ordered(pattern: str) -> bool:
+    """Return whether the format `pattern` is plain and preserves the order of times."""
+    if len(pattern) > _MAX_FORMAT or not (pattern.isascii() and pattern.isprintable()):
+        return False
     fields = "".join(f"%{piece[:1]}" for piece in pattern.split("%")[1:])
-    is_plain = fields and not fields.endswith("%") and pattern.isascii() and pattern.isprintable()
-    is_ordered = is_plain and any(order.startswith(fields) for order in _FIELD_ORDERS)
-    return _applied(("format", pattern), "text", inner) if is_ordered else None
+    return fields[-1:].isalpha() and any(order.startswith(fields) for order in _FIELD_ORDERS)
 
 
 def _exactly_cast(inner: Operand, to: Type) -> Operand | None:

@@ -279,6 +279,7 @@ def test_column_with_the_name_of_a_unit_is_not_that_unit(unit: str, expected: li
         "number * number + 1 = 5",
         "abs(number) = 5",
         "dayofweek(day) = 9",
+        f"strftime(day, '%Y{'-' * 50}') = '2012'",  # the bounds would take too much memory
         "day = (SELECT DATE '2013-01-05')",
         "day IN (SELECT DATE '2013-01-05')",
         "day IS NOT DISTINCT FROM DATE '1999-01-05'",
