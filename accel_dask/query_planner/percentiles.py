@@ -7,7 +7,6 @@ counts. It then interpolates as DuckDB does, so that the results agree to the la
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from decimal import Decimal
@@ -282,14 +281,15 @@ class InterpolatedRow(NamedTuple):
 def interpolated_row(position: exp.Expr) -> InterpolatedRow | None:
     """Return the row if `position` equals `floor(fraction * (count(x) - 1)) + 1`, or its `ceil`.
 
-    These are the rows in the SQL standard's definition of `percentile_cont`. The arithmetic can be
-    in any order, because `position` is reduced to `scale * count + shift` and one rounding.
+    These are the rows in the SQL standard's definition of `percentile_cont`. The operands can be
+    in any order, because `position` is reduced to `scale * count + shift` and one rounding. Only 1
+    can be added, or a rounding error could select a row beside the only one of a group.
     """
     node, scale, shift, rounding = unparenthesized(position), 1.0, 0.0, None
     for _ in range(_MAX_STEPS):
-        is_outside = rounding is None and scale == 1 and shift.is_integer()
+        is_outside = rounding is None and scale == 1
         if called(function_of(node)) == "count":
-            is_row = rounding is not None and math.isclose(scale + shift, 1, rel_tol=1e-15)
+            is_row = rounding is not None and shift == 1 - scale
             return InterpolatedRow(scale, isinstance(rounding, exp.Ceil), node) if is_row else None
         inner = node.this
         if isinstance(node, exp.Floor | exp.Ceil) and has_only(node, "this") and is_outside:
@@ -302,8 +302,10 @@ def interpolated_row(position: exp.Expr) -> InterpolatedRow | None:
                 return None
             if isinstance(node, exp.Mul):
                 scale *= float(digits)
+            elif digits == "1":
+                shift += -scale if isinstance(node, exp.Sub) else scale
             else:
-                shift += scale * float(digits) * (-1 if isinstance(node, exp.Sub) else 1)
+                return None
         elif type(node) is not exp.Cast or declared_type(node.to) not in (
             {DOUBLE, BIGINT, INTEGER} if is_outside else {DOUBLE}
         ):

@@ -27,7 +27,7 @@ GROUPINGS = ("", "WHERE k < 0", "GROUP BY ROLLUP (g)", "GROUP BY floor(sqrt(2 * 
 POSITIONS = (
     "CAST({round}(CAST({f} AS DOUBLE) * ({n} - 1)) + 1 AS BIGINT)",
     "1 + {round}(({n} - 1) * {f})::BIGINT",
-    "{round}({n}::DOUBLE * {f} - {f} + 1)::BIGINT",
+    "{round}(({n}::DOUBLE - 1) * {f} + 1)::BIGINT",
 )
 _LIST = re.compile(r"CAST\('\[([^]]*)\]' AS DOUBLE\[\]\)")
 
@@ -166,6 +166,8 @@ def test_percentiles_are_combined_in_any_clause(site: Site, sql: str) -> None:
         f"{row(0.9).replace('- 1', '- 2')} AS a",
         f"{row(0.9).replace('+ 1', '- 1')} AS a",
         f"{row(0.9).replace('floor', 'round')} AS a",
+        "list(x ORDER BY x)[floor(count(x) * 0.9::DOUBLE + 1 - 0.9::DOUBLE)::BIGINT] AS a",
+        "list(x ORDER BY x)[(ceil((count(x) - 1) * 0.9 + 1e-16) + 1)::BIGINT] AS a",
         "list(x ORDER BY x)[(0.9 * (count(x) - 1) + 1)::BIGINT] AS a",
         "list(x ORDER BY x)[(floor(0.9 * count(x)) + 0.1)::BIGINT] AS a",
         "list(x ORDER BY x)[(0.9 * floor(count(x) - 1) + 1)::BIGINT] AS a",
