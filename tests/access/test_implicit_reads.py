@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import duckdb
 import pytest
@@ -92,6 +92,32 @@ def test_operand_of_a_dot_call_is_masked(twins: list[PlanningGateway], value: st
     for gateway in twins:
         plan = gateway.plan(f"SELECT {value} AS x FROM staff GROUP BY id ORDER BY id", user=USER)
         assert gateway.world.relation(plan).fetchall() == [(0,), (1,), (2,), (3,)]
+
+
+@pytest.mark.parametrize("is_masked", [False, True])
+@pytest.mark.parametrize(
+    "subquery",
+    [
+        "FROM (SELECT 0 AS salary) AS staff HAVING staff.salary > 100",
+        "FROM (SELECT 0 AS staff) AS s HAVING (SELECT staff::TEXT LIKE '%4711%')",
+        "FROM (SELECT 0 AS bonus) AS pay HAVING bonus > 100",
+        "FROM (SELECT 0 AS bonus) AS pay HAVING bonus.abs() > 100",
+    ],
+)
+def test_name_that_falls_back_to_the_outer_query_reads_no_hidden_value(
+    subquery: str, is_masked: bool
+) -> None:
+    """DuckDB looks in the enclosing query if it cannot use the subquery's own column."""
+    masks = (Mask(column="salary", expression="id"), Mask(column="pay", expression="{'bonus': id}"))
+    grant = Grant(table="staff", masks=masks) if is_masked else GRANTS["hidden"]
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=(grant,))], ())
+    tables = {"staff": ("SELECT 1 AS id, 4711 AS salary, {'bonus': 4711} AS pay", "0")}
+    sql = f"SELECT count((SELECT 1 {subquery})) AS salary FROM staff"
+    with (
+        planning_gateway(1, {}, access, tables=tables) as gateway,
+        suppress(duckdb.BinderException),
+    ):
+        assert gateway.world.relation(gateway.plan(sql, user=USER)).fetchall() == [(0,)]
 
 
 def test_column_that_nothing_names_is_not_in_scope(twins: list[PlanningGateway]) -> None:

@@ -385,7 +385,10 @@ def _column_edits(
     pending = [clause for clause in select.iter_expressions() if clause.arg_key != "with_"]
     while pending:
         node = pending.pop()
-        if node is source or id(node) in bindings.item_names or isinstance(node, exp.TableAlias):
+        if node is source or id(node) in bindings.item_names:
+            continue
+        require(not _may_fall_back(node, select, wrapper, changed, names))
+        if isinstance(node, exp.TableAlias):
             continue
         if isinstance(node, exp.Identifier):  # such as a key of USING, or `x` in `x.lower()`
             is_alias = isinstance(node.parent, exp.Alias) and node.arg_key == "alias"
@@ -410,6 +413,24 @@ def _column_edits(
             # A nested query's own table takes precedence. With hidden columns, do not rely on it.
             is_nested = node.parent_select is not select and known[1].key_of(node)
             require(is_nested and not names.has_definitions)
+
+
+def _may_fall_back(
+    node: exp.Expr, select: exp.Select, wrapper: Source, changed: Set[str], names: Names
+) -> bool:
+    """Return whether `node` lets a nested query read the row of `wrapper`, or one of `changed`.
+
+    If DuckDB cannot use a query's own column, such as one in HAVING that is not grouped, it looks
+    in the enclosing queries. By then, it may have qualified the column with the name of its table,
+    which can be the name of a struct there.
+    """
+    if isinstance(node, exp.Table | exp.TableAlias):
+        return node.parent_select is not select and folded(node.alias_or_name) in changed
+    key = names.bindings.find(node) if isinstance(node, exp.Column) else None
+    if key is None or key[0] is wrapper:
+        return False
+    is_row = key[1] == wrapper.name and not node.args.get("table")
+    return is_row or (key[0].name == wrapper.name and key[1] in changed)
 
 
 def name_edits(
