@@ -120,6 +120,27 @@ def test_name_that_falls_back_to_the_outer_query_reads_no_hidden_value(
         assert gateway.world.relation(gateway.plan(sql, user=USER)).fetchall() == [(0,)]
 
 
+@pytest.mark.parametrize("source", ["renamed AS t", "masked AS t", "(FROM own) AS t(pay)"])
+@pytest.mark.parametrize("call", ["", "max"])
+def test_inlined_name_does_not_fall_back_to_a_hidden_column(source: str, call: str) -> None:
+    """In each source, `pay` stands for `t.salary`, which is also a name of the hidden column."""
+    masked = Grant(table="masked", masks=(Mask(column="pay", expression="salary"),))
+    grants = (GRANTS["hidden"], masked, Grant(table="renamed"), Grant(table="own"))
+    view = SqlView(tenant=ACME, name="renamed", sql="SELECT salary AS pay FROM own")
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=grants)], [view])
+    tables = {
+        "staff": ("SELECT 1 AS id, 4711 AS salary", "0"),
+        "own": ("SELECT 0 AS salary", "0"),
+        "masked": ("SELECT 0 AS salary, 0 AS pay", "0"),
+    }
+    sql = f"SELECT {call}((SELECT 1 FROM {source} HAVING pay > 100)) AS salary FROM staff AS t"
+    with (
+        planning_gateway(1, {}, access, tables=tables) as gateway,
+        pytest.raises((InvalidQuery, duckdb.BinderException)),
+    ):
+        gateway.world.run(gateway.plan(sql, user=USER))
+
+
 def test_column_that_nothing_names_is_not_in_scope(twins: list[PlanningGateway]) -> None:
     """This limits the effect of any implicit read that the other tests have missed."""
     (fragment,) = twins[0].plan("SELECT 4711 FROM staff WHERE id = 1", user=USER).fragments

@@ -219,6 +219,10 @@ class Inputs:
         scope, clause = self._scope, [column, *_ancestors(column, self._select)]
         if any(map(_cannot_be_parenthesized, clause)) or self._may_add_keys:
             return False
+        # DuckDB looks up an ungrouped column of HAVING in the enclosing queries, where a name in
+        # the expression could be that of a hidden column.
+        if clause[-1].arg_key == "having" and self._select.parent and not is_in_aggregate(column):
+            return False
         if clause[-1].arg_key not in {"joins", "where"} and self._may_lose_key(column):
             return False
         if not scope.names_other_item(column):
