@@ -244,12 +244,16 @@ def _keeps_meaning(node: exp.Expr, table: Table) -> bool:
         return isinstance(node.parent, exp.Count)
     if isinstance(node, exp.Dot):
         return False
-    if not isinstance(node, exp.Column) or table.names.bindings.find(node) is not None:
+    if not isinstance(node, exp.Column):
         return True
+    is_row = folded(node.name) == folded(table.reference.node.alias_or_name)
+    if (key := table.names.bindings.find(node)) is not None:
+        # DuckDB falls back to the row if it cannot use a subquery's own column of that name.
+        return not is_row or bool(node.table) or key[0].node is table.reference.node
     # For an unknown name, DuckDB's error would suggest hidden columns. The table's own name would
     # refer to the whole row.
     select = node.find_ancestor(exp.Select)
-    if select is None or folded(node.name) == folded(table.reference.node.alias_or_name):
+    if select is None or is_row:
         return False
     scope = SelectScope(select, table.names)
     return scope.resolve(node) is not None or (scope.is_known and scope.is_alias(node))

@@ -141,6 +141,26 @@ def test_inlined_name_does_not_fall_back_to_a_hidden_column(source: str, call: s
         gateway.world.run(gateway.plan(sql, user=USER))
 
 
+def test_name_that_falls_back_to_the_row_of_a_view_reads_only_its_columns() -> None:
+    view = SqlView(tenant=ACME, name="v", sql="SELECT id FROM staff")
+    tables = {"staff": ("SELECT 1 AS id, 4711 AS salary", "0")}
+    subquery = "SELECT 1 FROM (SELECT 0 AS v) AS s HAVING (SELECT v::TEXT LIKE '%4711%')"
+    with planning_gateway(1, {}, TenantAccess.of([], [view]), tables=tables) as gateway:
+        plan = gateway.plan(f"SELECT ({subquery}) AS salary FROM v")
+        assert gateway.world.relation(plan).fetchall() == [(None,)]
+
+
+@pytest.mark.parametrize(("alias", "has_barrier"), [("t", True), ("u", False)])
+def test_subquery_that_having_may_correlate_needs_a_barrier(alias: str, has_barrier: bool) -> None:
+    """If `code` is not grouped, DuckDB compares the outer table's string with the number."""
+    grants = (Grant(table="t", where="id = 1"), Grant(table="codes"))
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=grants)], ())
+    tables = {"t": ("SELECT 1 AS id, '5' AS code", "0"), "codes": ("SELECT 5 AS code", "0")}
+    sql = f"SELECT code FROM t WHERE EXISTS (SELECT 1 FROM codes AS {alias} HAVING code = 5)"
+    with planning_gateway(1, {}, access, tables=tables) as gateway:
+        assert ("OFFSET 0" in gateway.plan(sql, user=USER).fragments[0].sql) == has_barrier
+
+
 def test_column_that_nothing_names_is_not_in_scope(twins: list[PlanningGateway]) -> None:
     """This limits the effect of any implicit read that the other tests have missed."""
     (fragment,) = twins[0].plan("SELECT 4711 FROM staff WHERE id = 1", user=USER).fragments
