@@ -28,7 +28,7 @@ NUMBERS: Final = ("n", "tiny", "small", "big", "unsigned", "wide", "narrow", "pr
 TIMES: Final = ("day", "moment", "instant")
 GROUPINGS: Final = (
     "",
-    "WHERE id + 1 < 0",
+    "WHERE abs(id) < 0",
     "GROUP BY k ORDER BY k",
     "GROUP BY ROLLUP (k, flag) ORDER BY k, flag",
 )
@@ -126,7 +126,7 @@ def test_sketches_are_merged_for_arguments_of_any_type(world: SpreadWorld) -> No
     [
         "SUMMARIZE t",
         'summarize SELECT n + 1 AS "it\'s", [n] AS l, moment::TIMESTAMP_MS AS ms FROM t WHERE k',
-        "SUMMARIZE (SELECT n, name FROM t WHERE id + 1 < 0)",
+        "SUMMARIZE (SELECT n, name FROM t WHERE abs(id) < 0)",
         "WITH a AS (SELECT wide, day FROM t) SELECT * FROM (SUMMARIZE a) AS s ORDER BY 1",
     ],
 )

@@ -227,7 +227,7 @@ def test_a_duration_still_matches_its_copy_in_order_by(sql: str) -> None:
     [
         "SELECT count(DISTINCT customer) AS n FROM events",
         "SELECT count(DISTINCT e.customer) / count(*) AS n, max(k) FROM events e WHERE g = 1",
-        "SELECT count(DISTINCT customer) AS n FROM events WHERE g + k = -1",
+        "SELECT count(DISTINCT customer) AS n FROM events WHERE abs(g + k) = -1",
         "SELECT count(DISTINCT k) FILTER (g = 1) a, count(DISTINCT k)FILTER(g = 9)b FROM events",
         f"SELECT count(DISTINCT customer) FILTER (hour({BERLIN}) = 9) AS n FROM events",
         "SELECT count(DISTINCT CASE WHEN year(ts) = 2022 THEN customer END) AS n FROM events",

@@ -182,7 +182,7 @@ count(1); count((1)::bigint); sum(1); sum(cast(1 as bigint)); count_star()
 """
 
 
-@pytest.mark.parametrize("rest", ["group by store order by store", "", "where store + 1 > 99"])
+@pytest.mark.parametrize("rest", ["group by store order by store", "", "where abs(store) > 99"])
 def test_spellings_of_a_count_read_the_stored_count(worlds: list[SpreadWorld], rest: str) -> None:
     # Every weight of store 4 is NULL. The rollup counts `qty > 3` and sums `weight > 2`.
     calls = COUNTING.strip().format(x="weight").replace("\n", "; ").split("; ")

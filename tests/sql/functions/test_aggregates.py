@@ -86,7 +86,7 @@ def without_rollups(world: SpreadWorld) -> SpreadWorld:
     return replace(world, context=replace(world.context, use_rollups=False))
 
 
-@pytest.mark.parametrize("rest", ["GROUP BY k ORDER BY k", "WHERE k + 1 < 0"])
+@pytest.mark.parametrize("rest", ["GROUP BY k ORDER BY k", "WHERE abs(k) < 0"])
 def test_partial_results_merge_to_the_whole(world: SpreadWorld, rest: str) -> None:
     plan = checked_plan(without_rollups(world), f"SELECT {items_of(SPLIT)} FROM t {rest}")
     assert "partial results" in plan.fragments[0].inputs[0].because
@@ -129,7 +129,7 @@ def test_average_of_any_number_is_split(world: SpreadWorld) -> None:
     assert "partial results" in plan.fragments[0].inputs[0].because
 
 
-@pytest.mark.parametrize("rest", ["GROUP BY k ORDER BY k", "WHERE k + 1 < 0"])
+@pytest.mark.parametrize("rest", ["GROUP BY k ORDER BY k", "WHERE abs(k) < 0"])
 def test_rollup_formulas_give_the_whole(world: SpreadWorld, rest: str) -> None:
     plan = checked_plan(world, f"SELECT {items_of(STORED)} FROM t {rest}")
     assert plan.datasets[0].rollup, plan.rollups
@@ -179,7 +179,7 @@ def test_geometric_mean_of_zeros_negatives_and_nulls() -> None:
         rollups = {"t": ("r: k; geomean(n), geomean(price), geometric_mean(n / 2)",)}
         stored = world_of(random.Random(2), plain, cuts, set(), 3, set(), rollups)
         with stored.sharded:
-            for rest in ("GROUP BY k ORDER BY k", "WHERE k IN (1, 4, 5)", "WHERE k + 1 < 0"):
+            for rest in ("GROUP BY k ORDER BY k", "WHERE k IN (1, 4, 5)", "WHERE abs(k) < 0"):
                 sql = f"SELECT {items} FROM t {rest}"
                 assert checked_plan(stored, sql).datasets[0].rollup
                 plan = checked_plan(without_rollups(stored), sql)
