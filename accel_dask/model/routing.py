@@ -148,6 +148,11 @@ class DatasetRoute:
         found: _T | None = self.derived.get(function)
         return self.derived.setdefault(function, function(self)) if found is None else found
 
+    def distinct_of(self, name: str) -> int:
+        """Return the entry of `distinct_values` for the column `name`, or 0 if it is unknown."""
+        counts = zip(self.columns, self.distinct_values, strict=False)
+        return next((count for column, count in counts if column.name == name), 0)
+
     def schema_only(self) -> DatasetRoute:
         """Return this route without its shards, statistics, executors and rollups."""
         return DatasetRoute(

@@ -32,6 +32,8 @@ MAX_MATCHES: Final = 16
 """The most rows that joins on repeated keys can form from one row of a shard, on average."""
 MIN_KEY_SHARE: Final = 0.4
 """A column with fewer estimated values per row is not a key. The estimates are rough."""
+_MIN_REPEATED_KEYS: Final = 200
+"""With fewer values, the foreign key is the better dimension, because it serves every query."""
 NAME: Final = rf'(?:(?!""(?!")){QUOTED_NAME}|[^\W\d]\w*)'
 """A regular expression for a name in a rollup's declaration."""
 _ATTRIBUTE: Final = re.compile(
@@ -100,6 +102,16 @@ def can_join(key: Column, foreign_key: Column) -> bool:
     if key.type != foreign_key.type:
         return Type.of(key.type).is_whole and Type.of(foreign_key.type).is_whole
     return is_scalar(Type.of(key.type)) and key.type not in FLOATS
+
+
+def may_be_key(values: int, rows: int) -> bool:
+    """Return whether a column with about this many distinct `values` (0: unknown) may be unique."""
+    return not 0 < values < MIN_KEY_SHARE * rows
+
+
+def is_repeated_key(values: int, rows: int) -> bool:
+    """Return whether a column has few rows for each value, and too many values for a dimension."""
+    return values >= max(_MIN_REPEATED_KEYS, 2 * rows / MAX_MATCHES)
 
 
 def columns_through(join: Attribute, columns: Iterable[Column]) -> Iterator[Column]:

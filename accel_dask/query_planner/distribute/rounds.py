@@ -168,7 +168,8 @@ class Rounds:
         if selection.key_columns is None or not selection.has_row_per_group:
             return True
         # The statistics describe one shard, and each of the others can have different values.
-        groups = math.prod(_distinct_values(scans[at], name) for at, name in selection.key_columns)
+        counts = (scans[at].route.distinct_of(name) for at, name in selection.key_columns)
+        groups = math.prod(count or math.inf for count in counts)
         return groups * sum(len(own) for _, tables in remote for own in tables.values()) > few
 
     def _all_rows(self, exchange: Exchange, local: Remote, remote: Remote) -> str:
@@ -302,12 +303,6 @@ def row_count(scans: Sequence[Scan], remote: Remote) -> int | None:
         if shard.shard_id in shards
     ]
     return None if None in counts else sum(filter(None, counts))
-
-
-def _distinct_values(scan: Scan, name: str) -> float:
-    """Estimate the number of distinct values that a column has in one shard."""
-    counts = zip(scan.route.columns, scan.route.distinct_values, strict=False)
-    return next((count for column, count in counts if column.name == name and count), math.inf)
 
 
 def _tokens(run: Run, tables: frozenset[int]) -> tuple[EpochToken, ...]:

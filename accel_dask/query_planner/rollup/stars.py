@@ -368,9 +368,7 @@ class Star:
         """Fill `joins`. Of several equalities with a table, use the one with the likeliest key."""
 
         def share(table: int, join: _Join) -> float:
-            route = routes[table]
-            counts = zip(route.columns, route.distinct_values, strict=False)
-            values = sum(count for column, count in counts if column.name == join.flag.key)
+            route, values = routes[table], routes[table].distinct_of(join.flag.key)
             return min(MIN_KEY_SHARE, values / max([1, *(s.rows or 0 for s in route.shards)]))
 
         def rank(found: tuple[int, _Join]) -> tuple[float, int, bool, str]:
@@ -595,7 +593,7 @@ def with_attributes_of(
             continue
         table = tables[attribute.table]
         index = [one.name for one in table.columns].index(attribute.column)
-        counts.append(table.distinct_values[index] if table.distinct_values else 0)
+        counts.append(table.distinct_of(attribute.column))
         if Type.of(column.type).is_time or Type.of(column.type).is_whole:
             ranges[number] = bounds_of(table, index)
     distinct = route.distinct_values and (*route.distinct_values, *counts)

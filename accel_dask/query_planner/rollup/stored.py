@@ -173,8 +173,7 @@ def bits_of(measure: Measure, route: DatasetRoute) -> int:
         return len(measure.values)
     rows = [shard.rows or 0 for shard in route.shards]
     largest, names = max(rows, default=0), {one.value for one in measure.argument.columns}
-    counts = zip(route.columns, route.distinct_values, strict=False)
-    values = max((count for column, count in counts if column.name in names), default=0)
+    values = max(map(route.distinct_of, names), default=0)
     return dictionary_size(values or largest, largest, sum(rows))
 
 

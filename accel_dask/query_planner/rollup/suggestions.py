@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.errors import AccelError
-from accel_dask.model.datasets.attributes import attribute_of
+from accel_dask.model.datasets.attributes import attribute_of, is_repeated_key, may_be_key
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.measures.bitmaps import bitmaps_in, values_around
 from accel_dask.model.datasets.measures.measure import COUNT, SKETCH, Measure, bitmap_measures
@@ -138,8 +138,13 @@ def _with_attributes(
     star = star_of(names, fact, routes) if rows[fact] > min(rows) else None
     if star is None:
         return None
+    smaller = {
+        table
+        for table, join in star.joins.items()
+        if rows[table] < rows[fact] and _has_few_matches(routes[table], join.flag.key)
+    }
     removed = star.removable(
-        lambda table, column: rows[table] < rows[fact] and is_dimension_type(column.type),
+        lambda table, column: table in smaller and is_dimension_type(column.type),
         filtered,
         star.with_nulls(routes),
     )
@@ -171,6 +176,16 @@ def _with_attributes(
     if isinstance(found, NoMatch):
         return found
     return replace(found, unique_joins=statement.unique_joins)
+
+
+def _has_few_matches(route: DatasetRoute, key: str) -> bool:
+    """Return whether the master might replace a join on `key`, judging by the largest shard.
+
+    It would not if `key` is only a part of the join's key, as a currency is in a table of rates.
+    """
+    rows, shards = max([0, *(one.rows or 0 for one in route.shards)]), len(route.shards)
+    values = route.distinct_of(key)
+    return may_be_key(values, rows) or is_repeated_key(values * shards, rows * shards)
 
 
 def _requirement(
@@ -416,9 +431,6 @@ def _is_test(node: Expression) -> bool:
 
 
 def _useful_grains(route: DatasetRoute, name: str, kind: str) -> tuple[str, ...]:
-    if kind in UNIX_TYPES:
-        counts = zip(route.columns, route.distinct_values, strict=False)
-        values = sum(count for column, count in counts if column.name == name)
-        if 0 < values * len(route.shards) <= _FEW_INTEGERS:
-            return ()
+    if kind in UNIX_TYPES and 0 < route.distinct_of(name) * len(route.shards) <= _FEW_INTEGERS:
+        return ()
     return grains_of(kind)

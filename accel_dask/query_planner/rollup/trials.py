@@ -83,7 +83,7 @@ def estimated_share(route: DatasetRoute, required: RollupRequirement) -> float:
     for index, column in enumerate(route.columns):
         if column.name not in grains:
             continue
-        known = route.distinct_values[index] if route.distinct_values else 0
+        known = route.distinct_of(column.name)
         if grain := grains[column.name]:
             first, last = typical_range(route, index, [sizes.index(rows)]) or (0, 0)
             count = min(known or rows, (last - first) / SECOND / GRAIN_SECONDS[grain] + 1)

@@ -14,11 +14,11 @@ from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.attributes import (
-    MAX_MATCHES,
-    MIN_KEY_SHARE,
     Attribute,
     attribute_of,
+    is_repeated_key,
     joins_of,
+    may_be_key,
 )
 from accel_dask.model.datasets.dataset import DimensionTable, Rollup
 from accel_dask.model.datasets.epoch import Epoch
@@ -32,8 +32,6 @@ from accel_dask.model.rollup_workload import (
 )
 from accel_dask.scheduler_plugin.advisor.profiles import ShardProfile, profile_of
 
-_MIN_REPEATED_KEYS: Final = 200
-"""With fewer values, the foreign key is the better dimension, because it serves every query."""
 _MAX_CALENDAR_ROWS: Final = 50_000
 _MAX_CLUSTERED_SHARE: Final = 0.6
 
@@ -47,7 +45,7 @@ class TableProfile:
     keys: Container[str]
     """The columns that might be unique."""
     repeated_keys: Container[str] = ()
-    """The columns with few rows for each value, and with too many values for a dimension."""
+    """See `is_repeated_key`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,7 +210,6 @@ def _profile(view: ClusterView, fact: Epoch, name: str) -> TableProfile | None:
         zip(names, zip(*(r.distinct_values for r in replicas), strict=False), strict=False)
     )
     values = {name: sum(counts.get(name, ())) for name in names}
-    keys = {name for name, count in values.items() if not 0 < count < MIN_KEY_SHARE * rows}
-    fewest = max(_MIN_REPEATED_KEYS, 2 * rows / MAX_MATCHES)
-    repeated = {name for name, count in values.items() if count >= fewest}
+    keys = {name for name, count in values.items() if may_be_key(count, rows)}
+    repeated = {name for name, count in values.items() if is_repeated_key(count, rows)}
     return TableProfile(table, profile_of(replicas, table.columns), keys, repeated)

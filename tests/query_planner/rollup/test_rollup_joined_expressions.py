@@ -160,3 +160,26 @@ def test_required_rollup_has_no_row_for_each_order(dialect: str, value: str, sou
         assert [one.dataset for one in plan.fragments[0].tokens] == ["lines"], rollup
         assert sum(rows for (rows,) in plan.routes[0].rollup_rows) < 30, rollup
         assert gateway.world.run(plan) == expected
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+@pytest.mark.parametrize(
+    "condition", ["day = packed::date", "packed::date >= day AND packed::date < day + 1"]
+)
+def test_join_on_a_part_of_a_key_remains(dialect: str, condition: str) -> None:
+    """No rollup can store the attributes of `rates`, because each `part` has many rows."""
+    rates = "SELECT i % 3 AS part, DATE '2024-03-01' + (i // 3)::INT AS day, i AS rate"
+    tables = {"lines": (LINES, "part"), "rates": (f"{rates} FROM range(180) t(i)", "0")}
+    site = {"tables": tables, "replicated": {"rates"}, "counts_values": True}
+    sql = f"SELECT sum(items * rate) FROM lines l JOIN rates r ON r.part = l.part AND {condition}"
+    with planning_gateway(1, {}, **site) as scanning:
+        scan = scanning.plan(sql, dialect)
+        routes = sorted(scan.routes, key=lambda route: route.dataset_id.name)
+        (_, required, _), *_ = bound_requirements(scan.statement, routes, scan.filtered)
+        expected = scanning.world.run(scan)
+    assert {*map(str, required.dimensions)} == {"part", "date_trunc('day', packed)"}
+    rollup = f"r: {', '.join(map(str, required.dimensions))}; {', '.join(required.measures)}"
+    with planning_gateway(1, {"lines": [rollup]}, **site) as gateway:
+        plan = gateway.plan(sql, dialect)
+        assert plan.datasets[0].rollup, list(plan.rollups)
+        assert gateway.world.run(plan) == expected
