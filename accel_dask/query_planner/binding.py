@@ -14,7 +14,7 @@ from accel_dask.model.names import quoted_text
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.bounds import extremum_of, is_unique
-from accel_dask.query_planner.regrouping import aggregated_branches, merged_aggregates
+from accel_dask.query_planner.regrouping import aggregated_branches, joined_list, merged_aggregates
 from accel_dask.query_planner.select_lists import select_list_edits
 from accel_dask.sql.bind.resolve import bound, resolve
 from accel_dask.sql.bind.scopes import Names
@@ -75,7 +75,7 @@ def flattened(names: Names, context: PlanContext) -> Names:
     and `select_lists`. This form can read more rollups. Without rollups, it can be much slower.
     """
     names = _optimized(names, select_list_edits, context)
-    rules = merged_aggregates, aggregated_branches
+    rules = merged_aggregates, aggregated_branches, joined_list
     return pulled_up(names, context.tenant, context.quota, context.routing, rules, repeats=True)
 
 

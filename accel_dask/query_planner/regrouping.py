@@ -12,6 +12,8 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.model.datasets.measures.expressions import is_scalar
+from accel_dask.model.names import folded
 from accel_dask.query_planner.distribute.blocks import BlockReader
 from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
@@ -50,6 +52,7 @@ from accel_dask.sql.rewrites.inlining import (
 )
 from accel_dask.sql.rewrites.pull_up import (
     Unsafe,
+    column_edits,
     cte_removal,
     is_result_column,
     name_edits,
@@ -66,6 +69,7 @@ _MAX_PARTIALS: Final = 64
 """These limit the time to compile, because the statement is bound again for each branch."""
 _EXACT_KEYS: Final = frozenset([Kind.BOOLEAN, Kind.DECIMAL, Kind.ENUM, Kind.INTEGER, Kind.TEXT])
 """Equal values of these kinds are identical, unlike 0.0 and -0.0 or one month and 30 days."""
+_LIST: Final = "accel_element"
 _NUMERIC: Final = decimal(MAX_DIGITS, 0)
 _MERGED_BY: Final = {"count": "sum", "count_star": "sum", "sum": "sum", "min": "min", "max": "max"}
 
@@ -235,6 +239,39 @@ def _is_sort_key(by: exp.Expr, keys: Sequence[exp.Expr], scope: SelectScope) -> 
     """Return whether `by` is certainly valid in the ORDER BY of a grouped subquery."""
     is_key = not isinstance(by, exp.Literal) and any(same_expression(by, k, scope) for k in keys)
     return is_key or is_result_column(by, scope.select, scope.names)
+
+
+def joined_list(select: exp.Select, node: exp.Expr, names: Names) -> list[Edit]:
+    """Move the `unnest` in the select list of the first source `node` to a join.
+
+    `x FROM (SELECT unnest(l) AS x FROM t)` becomes `u.e FROM (SELECT l AS x FROM t) CROSS JOIN
+    unnest(x) AS u(e)`.
+    """
+    body, parsed = body_of(node), names.parsed
+    calls = [one for one in parsed.find_all(exp.Explode) if one.parent_select is body]
+    if body is None or len(calls) != 1 or not isinstance(item := calls[0].parent, exp.Alias):
+        raise Unsafe
+    source, name, text = names.bindings.sources[id(node)], folded(item.alias), numbered_text(parsed)
+    require(isinstance(node.parent, exp.From) and has_only(calls[0], "this"))
+    require(has_only(body, "expressions", "from_", "joins", "where") and item.parent is body)
+    require(not isinstance(body.parent, exp.CTE) or references(body.parent, parsed) == 1)
+    require(source.output.is_complete and source.output.names == names.columns_of(body).names)
+    require(is_scalar(names.type_of(calls[0].this).element) and not parsed.mentions(_LIST))
+    # The alias must not be read inside the subquery, where it would become the whole list.
+    require(all(map(names.bindings.find, body.find_all(exp.Column))))
+    require(not opaque_part(select) and not is_part_of_name(select))
+    require(all(id(key) in names.bindings.item_names for key in outer_sort_keys(select)))
+    require(not any(join.method for join in clauses_of(select, "joins")))
+    require(parsed.omitted.words.isdisjoint([name, source.name, "*"]))
+    edits = [*column_edits(select, node, {name: f"{_LIST}.{_LIST}"}, {name}, names)]
+    end = required_span(node)[1]
+    join = Sql(" CROSS JOIN unnest({0}) AS {1}({1})", identifier(item.alias), _LIST)
+    return [
+        replacing(calls[0], _sql(calls[0].this, text)),
+        Edit(start=end, end=end, replacement=join),
+        *edits,
+        *name_edits(select, edits, text, names),
+    ]
 
 
 def aggregated_branches(select: exp.Select, node: exp.Expr, names: Names) -> list[Edit]:

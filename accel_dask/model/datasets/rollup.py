@@ -566,7 +566,8 @@ def _computed(
 
 def is_dimension_type(kind: str) -> bool:
     """Return whether a column of the type `kind` can be a dimension."""
-    return expressions.is_scalar(Type.of(kind))
+    element = Type.of(kind).element
+    return expressions.is_scalar(element or Type.of(kind)) and element.name not in FLOATS
 
 
 def is_expression(dimension: str) -> bool:

@@ -11,6 +11,7 @@ A column that is read only from the first row in some order can be a measure; se
 
 If the SELECT joins other tables, their columns are treated as additional columns of the rollup's
 rows. The join keys must be dimensions. A row of NULLs that an outer join adds stands for one row.
+`unnest` is like a join: it repeats a rollup row as often as it would repeat each of the table's.
 """
 
 from __future__ import annotations
@@ -80,6 +81,7 @@ from accel_dask.sql.nodes import (
     bare,
     clauses_of,
     has_only,
+    is_joined_list,
     is_read_as_set,
     may_be_opaque,
     opaque_part,
@@ -106,12 +108,11 @@ _AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table'
 _UNWRAP: Final = "name the table in the FROM clause of the SELECT that aggregates it"
 _GROUP_FIRST: Final = "aggregate them with GROUP BY in a subquery, and pivot its result"
 _ALIAS: Final = "add an alias with AS"
-_REFUSED: Final = (
-    exp.Unnest,
-    exp.Explode,
-    exp.IgnoreNulls,
-    exp.RespectNulls,
-)
+_REFUSED: Final[Mapping[type[exp.Expr], str]] = {
+    **dict.fromkeys([exp.Unnest, exp.Explode], "unnest on a value that might not be a plain list"),
+    exp.IgnoreNulls: "IGNORE NULLS",
+    exp.RespectNulls: "RESPECT NULLS",
+}
 
 
 class NoMatch(Exception):
@@ -388,8 +389,8 @@ class RollupMatch:
         )
 
     def _check_node(self, node: exp.Expr) -> None:
-        if isinstance(node, _REFUSED):
-            raise NoMatch(f"the query uses {type(node).__name__.upper()}")
+        if type(node) in _REFUSED and not self._is_plain_unnest(node):
+            raise NoMatch(f"the query uses {_REFUSED[type(node)]}")
         if isinstance(node, exp.Star) and not (has_only(node) and reads_no_columns(node)):
             if self._select.args.get("offset") and not self._select.args.get("limit"):
                 raise NoMatch(
@@ -402,6 +403,12 @@ class RollupMatch:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
             raise NoMatch("the query uses dot syntax, as in x.lower() or f(x).field")
+
+    def _is_plain_unnest(self, node: exp.Expr) -> bool:
+        """Return whether `node` repeats each row for a list's elements, which are no structs."""
+        if isinstance(node, exp.Explode) and has_only(node, "this"):
+            return expressions.is_scalar(self._bound.type_of(node.this).element)
+        return is_joined_list(node)
 
     def _parts(self) -> list[exp.Expr]:
         """Return the select list and all clauses that read rows or groups, excluding WITH."""

@@ -52,6 +52,7 @@ from accel_dask.sql.nodes import (
     clauses_of,
     conditions_of,
     has_only,
+    is_joined_list,
     own_nodes,
     own_select,
     unparenthesized,
@@ -555,6 +556,7 @@ class Star:
         # A join that reads an attribute must see the fact table, so it must not precede that table,
         # and no comma may come in between.
         require(len({has_only(one, "this") for one in joins}) <= 1)
+        require(not is_joined_list(first.this))
         early = {id(one) for one in takewhile(lambda one: one.this is not fact, kept)} - {id(first)}
         readers = (node for node, (table, _) in self._references if table in removed)
         require(early.isdisjoint(id(node.find_ancestor(exp.Join)) for node in readers))

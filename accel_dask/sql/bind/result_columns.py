@@ -184,6 +184,8 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types, may_expand: bool) 
     definition = Definition(inner, joined)
     column = OutputColumn(folded(name), expressions=(inner,), spelling=name, definition=definition)
     is_single = unnested is None or is_series(unnested.this) or bool(unnested_time(unnested))
+    if unnested is inner and has_only(inner, "this") and isinstance(inner.this, exp.Column):
+        is_single = bool(element := joined.type_of(inner.this).element) and not element.parts
     return Output((column,), is_complete=is_single and (is_plain or bool(name)))
 
 

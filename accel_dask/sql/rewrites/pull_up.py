@@ -284,7 +284,7 @@ def _edits(
     omitted = names.parsed.omitted.words if names.has_definitions else names.parsed.omitted.operands
     require(omitted.isdisjoint([*changed, folded(alias), "*"]))
 
-    edits = list(_column_edits(select, node, values, changed, names))
+    edits = list(column_edits(select, node, values, changed, names))
     # Many references to a long expression could fill the memory before the gate rejects them.
     require(sum(len(edit.replacement) for edit in edits) <= MAX_TEXT_BYTES)
     group = select.args.get("group")
@@ -373,7 +373,7 @@ def _can_start_joins(select: exp.Select, node: exp.Expr, body: exp.Select, names
     return isinstance(node.parent, exp.From) and has_conditions and is_distinct
 
 
-def _column_edits(
+def column_edits(
     select: exp.Select, source: exp.Expr, values: Mapping[str, str], changed: Set[str], names: Names
 ) -> Iterator[Edit]:
     """Yield the edits that replace the columns of `source` whose names are among `changed`.

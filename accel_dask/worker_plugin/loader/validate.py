@@ -18,6 +18,7 @@ from accel_dask.errors import ValidationFailed
 from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, shortened
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
+from accel_dask.model.datasets.rollup import is_dimension_type
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, PeriodBounds, Skew, field_name
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.readers.measuring import column_values, measure
@@ -125,12 +126,13 @@ def distinct_values(
 ) -> tuple[int, ...]:
     """Estimate how many distinct values each column has. An estimate of 0 means unknown.
 
-    DuckDB maintains these estimates while rows are inserted, so no scan is needed.
+    DuckDB maintains these estimates while rows are inserted, so only a list needs a scan.
     """
 
     def estimate(column: Column) -> str:
         if Type.of(column.type).parts:
-            return "0"
+            scan = f"(SELECT approx_count_distinct({quoted(column.name)}) FROM main.data)"  # noqa: S608
+            return scan if is_dimension_type(column.type) else "0"
         # DuckDB has no estimate for a boolean, or for a column that is always NULL.
         stats = f"stats({quoted(column.name)})"
         count = "2" if column.type == "BOOLEAN" else f"TRY_CAST({stats}.approx_unique AS BIGINT)"
