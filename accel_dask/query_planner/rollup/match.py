@@ -108,11 +108,7 @@ _AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table'
 _UNWRAP: Final = "name the table in the FROM clause of the SELECT that aggregates it"
 _GROUP_FIRST: Final = "aggregate them with GROUP BY in a subquery, and pivot its result"
 _ALIAS: Final = "add an alias with AS"
-_REFUSED: Final[Mapping[type[exp.Expr], str]] = {
-    **dict.fromkeys([exp.Unnest, exp.Explode], "unnest on a value that might not be a plain list"),
-    exp.IgnoreNulls: "IGNORE NULLS",
-    exp.RespectNulls: "RESPECT NULLS",
-}
+_REFUSED: Final = (exp.Unnest, exp.IgnoreNulls, exp.RespectNulls)
 
 
 class NoMatch(Exception):
@@ -389,8 +385,8 @@ class RollupMatch:
         )
 
     def _check_node(self, node: exp.Expr) -> None:
-        if type(node) in _REFUSED and not self._is_plain_unnest(node):
-            raise NoMatch(f"the query uses {_REFUSED[type(node)]}")
+        if isinstance(node, _REFUSED) and not is_joined_list(node):
+            raise NoMatch(f"the query uses {type(node).__name__.upper()}")
         if isinstance(node, exp.Star) and not (has_only(node) and reads_no_columns(node)):
             if self._select.args.get("offset") and not self._select.args.get("limit"):
                 raise NoMatch(
@@ -403,12 +399,6 @@ class RollupMatch:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
             raise NoMatch("the query uses dot syntax, as in x.lower() or f(x).field")
-
-    def _is_plain_unnest(self, node: exp.Expr) -> bool:
-        """Return whether `node` repeats each row for a list's elements, which are no structs."""
-        if isinstance(node, exp.Explode) and has_only(node, "this"):
-            return expressions.is_scalar(self._bound.type_of(node.this).element)
-        return is_joined_list(node)
 
     def _parts(self) -> list[exp.Expr]:
         """Return the select list and all clauses that read rows or groups, excluding WITH."""
@@ -617,10 +607,11 @@ class RollupMatch:
         if found and path and found[0] == self._whole_fact.name:
             struct = self._whole_fact.columns[name]
             return field_of(expressions.column(struct.name, struct.type), path)
-        if found is None or known is None or found[1] != folded(column.name) or not found[0]:
-            raise UnsupportedExpression("it uses a name that is not a dataset column")
+        kind = known.type if known else self._bound.type_of(column).name
+        if found is None or not kind or found[1] != folded(column.name) or not found[0]:
+            raise UnsupportedExpression("it uses a name that is not a column of a known type")
         table = "" if found[0] == self._whole_fact.name else found[0]
-        return expressions.column(known.name, known.type, table)
+        return expressions.column(known.name if known else column.name, kind, table)
 
     def _own_column(self, node: exp.Expr | None, fact: Fact) -> str | None:
         """Return the lowercase column name if `node` is a column of the rollup's base table.
@@ -710,7 +701,7 @@ class RollupMatch:
                 not c.table and folded(c.name) == folded(last.name) for c in self._grouped_columns
             ):
                 raise NoMatch(f"{name} is both a column and a field", _ALIAS)
-            if name is None:
+            if name is None or item.find(exp.Explode):  # A struct's fields keep their names.
                 raise NoMatch("the name of a result column is unknown", _ALIAS)
             if folded(name) in self._scope.aliases:
                 raise NoMatch("two result columns have the same name", _ALIAS)

@@ -185,12 +185,18 @@ class Inference:
         if key is None:
             field = scope.field_of(column)
             return field.type if field is not None else self._shared(name, scope, clause)
-        found = self.of_columns([key[0].columns.get(key[1], OutputColumn())])
+        own = key[0].columns.get(key[1], OutputColumn())
+        found = self.of_columns([own]) or self._listed_numbers(own.generators)
         if scope.key_of(column) is None:
             return UNKNOWN if any(name in outer.aliases for outer in scope.enclosing()) else found
         if name in scope.aliases and clause.arg_key not in _BEFORE_ALIASES and not is_aggregated:
             return found if found == self._alias(name, clause) else UNKNOWN
         return found
+
+    def _listed_numbers(self, items: Sequence[exp.Expr]) -> Type:
+        """Return the type of a column of a VALUES list, if all of its `items` are numbers."""
+        found = [self.of(item).plain for item in items]
+        return types.common_type(found) if found and all(x.is_number for x in found) else UNKNOWN
 
     def _shared(self, name: str, scope: Joined, clause: exp.Expr) -> Type:
         """Return the type of a name that no single table supplies: a USING column or an alias."""

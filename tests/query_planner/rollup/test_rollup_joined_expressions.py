@@ -183,3 +183,40 @@ def test_join_on_a_part_of_a_key_remains(dialect: str, condition: str) -> None:
         plan = gateway.plan(sql, dialect)
         assert plan.datasets[0].rollup, list(plan.rollups)
         assert gateway.world.run(plan) == expected
+
+
+@pytest.fixture(scope="module", params=[1, 2])
+def by_store(request: pytest.FixtureRequest) -> Iterator[PlanningGateway]:
+    measures = "sum(price), min(price), max(price), avg(quantity), sum(-quantity)"
+    with planning_gateway(request.param, {"sales": [f"r: store, product; {measures}"]}) as gateway:
+        yield gateway
+
+
+@pytest.mark.parametrize("join", ["JOIN", "LEFT JOIN"])
+@pytest.mark.parametrize(
+    "rates",
+    [
+        "(VALUES (1, 2), (2, 3)) r(k, rate)",
+        "(VALUES (1, 1.5), (2, 3)) r(k, rate)",
+        "(VALUES (1, 1.125), (2, 30000000000)) r(k, rate)",
+        "(VALUES (1, 0.5e0), (1, 2)) r(k, rate)",
+        "(SELECT product AS k, count(*) AS rate FROM products GROUP BY 1) r",
+        "(SELECT DISTINCT ON (category) product AS k, k / 2 AS rate FROM products ORDER BY k) r",
+    ],
+)
+def test_aggregate_can_read_a_joined_subquery(
+    by_store: PlanningGateway, join: str, rates: str
+) -> None:
+    items = "sum(price * Rate), sum(CASE WHEN rate > 1 THEN quantity END), avg(rate)"
+    sql = f"SELECT store, {items} FROM sales {join} {rates} ON k = store"
+    plan = by_store.plan(sql := f"{sql} GROUP BY 1 ORDER BY 1")
+    assert any(one.rollup for one in plan.datasets), list(plan.rollups)
+    assert by_store.world.run(plan) == by_store.world.expected(sql)
+
+
+@pytest.mark.parametrize("item", ["-quantity", "-1", "NULL", "CASE WHEN store = 1 THEN 2 END"])
+def test_later_branch_of_a_union_needs_no_alias(by_store: PlanningGateway, item: str) -> None:
+    rows = f"SELECT store, quantity AS n FROM sales UNION ALL SELECT product, {item} FROM sales"
+    plan = by_store.plan(sql := f"SELECT store, sum(n) FROM ({rows}) GROUP BY 1 ORDER BY 1")
+    assert plan.datasets[0].rollup, list(plan.rollups)
+    assert by_store.world.run(plan) == by_store.world.expected(sql)

@@ -44,6 +44,9 @@ dp | SELECT skill, count(*) FROM agents, unnest(skills) u(skill), tickets WHERE 
 dp | SELECT skill, count(*) FROM tickets, agents, unnest(skills) u(skill) WHERE id = agent GROUP BY 1 ORDER BY 1
 dp | SELECT part, count(*) FROM tickets, unnest(string_to_array(csv, ',')) u(part) GROUP BY 1 ORDER BY 1
 dp | SELECT unnest(tags) AS tag, count(*) FROM tickets WHERE {PERIOD} GROUP BY 1 ORDER BY 1
+dp | SELECT unnest(string_to_array(csv, ',')) AS part, count(*) FROM tickets GROUP BY 1 ORDER BY 1
+d  | SELECT unnest({{'n': count(*), 's': sum(score)}}) AS x FROM tickets
+dp | SELECT sum(CASE WHEN tag = 'a' THEN score END), avg(code) FROM tickets, unnest(tags) u(tag), unnest(codes) v(code)
 dp | SELECT DISTINCT unnest(tags) AS tag FROM tickets ORDER BY 1
 dp | SELECT tags, count(*) FROM tickets GROUP BY 1 ORDER BY 1
 dp | SELECT count(*), count(tags), count(DISTINCT tags) FROM tickets WHERE ('a' = ANY (tags)) IS NOT TRUE
