@@ -9,7 +9,7 @@ import base64
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from types import SimpleNamespace
 from typing import Any
 
@@ -19,6 +19,7 @@ import pytest
 from access_site import ADMIN, FAILURES, PROTOCOLS, QUOTA, AccessSite, access_site, token_of
 from adbc_driver_flightsql import dbapi
 from http_world import client_of
+from postgres_wire import SYNC, RawClient, extended
 
 from accel_dask.client import connect
 from accel_dask.client.dask.task_login import GatewayLogin, connected
@@ -28,6 +29,7 @@ from accel_dask.model.codec import decode
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.serving.ticket import Ticket, verify
+from flightsql_gateway.protocols.postgres.messages import message
 from flightsql_gateway.routing import transactions
 
 pytestmark = pytest.mark.conformance
@@ -232,6 +234,20 @@ def test_cursor_ends_after_a_revocation(
             connection.execute(fetch)
         expected = EpochRetired if change == "publish" else PermissionDenied
         assert site.receipt()["outcome"] == expected.code
+
+
+def test_suspended_fetch_ends_with_its_cursor(
+    site: AccessSite, advance: Callable[[float], None]
+) -> None:
+    set_members(site, 0, 1)
+    user = site.grantee(*GRANTS)
+    *opening, execute = extended("FETCH ALL c", rows=1)
+    with closing(RawClient(site.port("postgres"), token_of(user), user)) as client:
+        client.ask(message(b"Q", "BEGIN; DECLARE c CURSOR FOR TABLE orders"))
+        assert client.kinds(*opening, execute, execute, SYNC) == b"12TDsDsZ"
+        set_members(site, 0)
+        advance(HOLD_SECONDS)
+        assert b"EPOCH_RETIRED" in dict(client.ask(execute, SYNC))[b"E"]
 
 
 def test_executor_ticket_expires_after_the_deadline(site: AccessSite) -> None:

@@ -43,14 +43,14 @@ def _client_key(token: str, salt: bytes, iterations: bytes) -> bytes:
 class RawClient:
     FIRST = message(b"p", "SCRAM-SHA-256", b"\0\0\0\x0bn,,n=,r=abc")
 
-    def __init__(self, port: int, token: str = "") -> None:
-        """Connect, and log in as `acme` if `token` is given."""
+    def __init__(self, port: int, token: str = "", user: str = "acme") -> None:
+        """Connect, and log in if `token` is given."""
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=100)
         self._file = self.socket.makefile("rb")
-        self.key = dict(self._log_in(token))[b"K"] if token else b""
+        self.key = dict(self._log_in(user, token))[b"K"] if token else b""
 
-    def _log_in(self, token: str) -> list[Reply]:
-        self.ask(startup(), until=b"R")
+    def _log_in(self, user: str, token: str) -> list[Reply]:
+        self.ask(startup(user), until=b"R")
         challenge = self.ask(self.FIRST, until=b"R")[0][1][4:]
         nonce, salt, iterations = (part[2:] for part in challenge.split(b","))
         key, final = _client_key(token, salt, iterations), b"c=biws,r=" + nonce

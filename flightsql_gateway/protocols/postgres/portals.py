@@ -47,11 +47,11 @@ class Rows:
         self._batches = batches
         self._check = check
         self._rest: pa.RecordBatch | None = None
-        self._has_failed = self._is_revoked = False
+        self._has_failed = self._is_revoked = self._is_closed = False
 
     def start(self) -> None:
         """Start the query now, so that it reads the epochs of the current transaction."""
-        self._check_not_revoked()
+        self.check()
         self._rest = next(self._batches, None)
 
     def take(self, count: int | None) -> Batches:
@@ -60,7 +60,7 @@ class Rows:
         Raises:
             AccelError: If the query fails, or failed during an earlier fetch.
         """
-        self._check_not_revoked()
+        self.check()
         if self._has_failed:
             raise State.INVALID_CURSOR_NAME.error(
                 "The portal cannot be run, because an earlier fetch from it failed."
@@ -79,19 +79,23 @@ class Rows:
         self._has_failed = False
 
     def close(self) -> None:
+        self._is_closed, self._rest = True, None
         self._batches.close()
 
     def revoke(self) -> None:
         """End the query, and make every later fetch raise `PermissionDenied`."""
-        self._is_revoked, self._rest = True, None
+        self._is_revoked = True
         self.close()
 
-    def _check_not_revoked(self) -> None:
+    def check(self) -> None:
+        """Raise an AccelError if the remaining rows must not be fetched."""
         if self._is_revoked:
             raise PermissionDenied(
                 "The user's permissions have changed since this cursor or portal was opened. Run "
                 "the query again."
             )
+        if self._is_closed:
+            raise State.INVALID_CURSOR_NAME.error("The cursor has been closed.")
         self._check()
 
 

@@ -146,12 +146,8 @@ class Runner:
             case Declare(_, query):
                 return Portal(statement, declared=self.bind(query, parameters, as_of))
             case Fetch("FETCH", cursor):
-                columns = self.portals[cursor].columns
-                return Portal(
-                    statement,
-                    tuple(Field(name, kind) for name, kind, _ in columns),
-                    Rows(self._fetch(statement)),
-                )
+                columns = tuple(Field(name, kind) for name, kind, _ in self.portals[cursor].columns)
+                return Portal(statement, columns, self._fetch(statement))
             case Show(name):
                 shown = self._shown(name)
                 columns = tuple(Field(name, types.TEXT) for name in shown)
@@ -194,7 +190,8 @@ class Runner:
                 self.portals.add(name, portal.declared, 0)
                 return "DECLARE CURSOR"
             case Fetch(tag):
-                return f"{tag} {rows if tag == 'FETCH' else sum(map(len, self._fetch(command)))}"
+                count = rows if tag == "FETCH" else sum(map(len, self._fetch(command).take(None)))
+                return f"{tag} {count}"
             case Release():
                 self._release(command)
                 return command.tag
@@ -296,7 +293,7 @@ class Runner:
 
         return Portal(None, (column,), Rows(result()))
 
-    def _fetch(self, command: Fetch) -> Batches:
+    def _fetch(self, command: Fetch) -> Rows:
         cursor = self.portals[command.cursor]
         if command.count == 0 or cursor.rows is None or cursor.command is not None:
             raise not_supported(
@@ -304,7 +301,7 @@ class Runner:
                 "use FETCH FORWARD with a count of at least 1. The cursor must be created with "
                 "DECLARE name CURSOR FOR SELECT",
             )
-        yield from cursor.rows.take(command.count)
+        return Rows(cursor.rows.take(command.count), cursor.rows.check)
 
     def _shown(self, name: str) -> dict[str, list[str]]:
         settings = self.transaction.settings

@@ -161,6 +161,17 @@ def test_a_portal_is_suspended_and_ends_with_its_transaction(client: RawClient) 
         assert client.kinds(*opening, execute, SYNC) == b"12TDDsZ"
 
 
+@pytest.mark.parametrize("rows_before", [0, 1])
+def test_portal_of_a_fetch_fails_once_its_cursor_is_closed(
+    client: RawClient, rows_before: int
+) -> None:
+    client.ask(message(b"Q", "BEGIN; DECLARE c CURSOR FOR TABLE flights"))
+    bind, execute = message(b"B", "p", "", bytes(6)), message(b"E", "p", (1).to_bytes(4))
+    client.ask(message(b"P", "", "FETCH ALL c", bytes(2)), bind, execute * rows_before, SYNC)
+    assert client.kinds(message(b"Q", "CLOSE c; DECLARE c CURSOR FOR TABLE kinds")) == b"CCZ"
+    assert b"C34000" in dict(client.ask(execute, SYNC))[b"E"]
+
+
 def test_error_skips_messages_until_sync(client: RawClient) -> None:
     assert client.kinds(*extended("SELECT x"), *extended("SELECT 1"), SYNC) == b"EZ"
     assert client.kinds(*extended(""), SYNC) == b"12nIZ"
