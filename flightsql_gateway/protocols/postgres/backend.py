@@ -19,7 +19,7 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.settings import REPORTED, Settings
 from accel_dask.sql.frontends.postgres.sqlstate import State, not_supported
-from accel_dask.sql.frontends.postgres.syntax.tree import Copy, QueryText, Statement
+from accel_dask.sql.frontends.postgres.syntax.tree import Copy, Fetch, QueryText, Statement
 from accel_dask.sql.frontends.postgres.translate.context import Parameters
 from accel_dask.sql.frontends.postgres.types import Field, PgType
 from flightsql_gateway.protocols.postgres import messages
@@ -282,6 +282,8 @@ class Backend:
             return
         self._transaction.check(portal.command)
         count, zone = 0, self._transaction.settings["timezone"]
+        if isinstance(portal.command, Fetch) and portal.command.count == limit:
+            limit = None  # A FETCH that is left suspended would block its cursor.
         if isinstance(portal.command, Copy):  # COPY cannot be suspended.
             encoder = CopyEncoder(portal.command.options, portal.copied, zone)
             count, limit = self._copy(encoder, self._batches(portal.rows, None)), None

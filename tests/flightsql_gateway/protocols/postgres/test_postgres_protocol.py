@@ -172,6 +172,13 @@ def test_portal_of_a_fetch_fails_once_its_cursor_is_closed(
     assert b"C34000" in dict(client.ask(execute, SYNC))[b"E"]
 
 
+def test_cursor_survives_a_fetch_that_reaches_the_row_limit(client: RawClient) -> None:
+    client.ask(message(b"Q", "BEGIN; DECLARE c CURSOR FOR SELECT id FROM kinds ORDER BY id"))
+    for expected in (1, 2, 3):
+        replies = dict(client.ask(*extended("FETCH 1 c", rows=1), SYNC))
+        assert int.from_bytes(replies[b"D"][-4:]) == expected
+
+
 def test_error_skips_messages_until_sync(client: RawClient) -> None:
     assert client.kinds(*extended("SELECT x"), *extended("SELECT 1"), SYNC) == b"EZ"
     assert client.kinds(*extended(""), SYNC) == b"12nIZ"
