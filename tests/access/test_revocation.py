@@ -30,6 +30,7 @@ from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.serving.ticket import Ticket, verify
 from flightsql_gateway.protocols.postgres.messages import message
+from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.routing import transactions
 
 pytestmark = pytest.mark.conformance
@@ -248,6 +249,22 @@ def test_suspended_fetch_ends_with_its_cursor(
         set_members(site, 0)
         advance(HOLD_SECONDS)
         assert b"EPOCH_RETIRED" in dict(client.ask(execute, SYNC))[b"E"]
+
+
+def test_revocation_applies_between_pipelined_executions(
+    site: AccessSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    user, complete = site.grantee(Grant(table="orders")), Runner.complete
+
+    def revoking(runner: Runner, *arguments: Any) -> str:
+        site.user(user)
+        return complete(runner, *arguments)
+
+    with closing(RawClient(site.port("postgres"), token_of(user), user)) as client:
+        client.ask(message(b"Q", "BEGIN; DECLARE c CURSOR FOR SELECT count(*) FROM orders"))
+        monkeypatch.setattr(Runner, "complete", revoking)
+        replies = client.ask(*extended("SELECT 1"), message(b"E", "c", bytes(4)), SYNC)
+        assert b"C42501" in dict(replies)[b"E"]
 
 
 def test_executor_ticket_expires_after_the_deadline(site: AccessSite) -> None:

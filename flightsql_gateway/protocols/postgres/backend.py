@@ -94,14 +94,16 @@ class Backend:
         request = self._key_of(received)
         if (stored := self._repeat(received, request, table)) is not None:
             return stored
-        self._is_repeatable = True
+        self._is_repeatable, has_executed = True, False
         for index, (kind, data) in enumerate(received):
             if self._awaits_sync and kind != b"S":
                 continue
             try:
                 # Permissions can have changed while the earlier messages were handled.
-                if index and kind in b"QPB" and (kind != b"B" or self._described is None):
+                is_new = kind in b"QP" or (kind == b"B" and self._described is None)
+                if (index and is_new) or (has_executed and kind == b"E"):
                     self._runner.refresh()
+                has_executed |= kind == b"E"
                 with self._key:
                     self._dispatch(kind, Body(data))
             except OSError:
