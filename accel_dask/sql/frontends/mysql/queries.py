@@ -452,7 +452,8 @@ class QueryTranslator:
         return source._replace(sql=Sql("({})", source.sql)) if joins else source
 
     def _aliased(self, sql: str, rows: Relation, name: str) -> _From:
-        alias, columns = f"t{next(self._numbers)}", []
+        # In a subquery, DuckDB would take an outer alias such as t1 for a column of that name.
+        alias, columns = f"_t{next(self._numbers)}", []
         self.spend(len(sql) + 100 * len(rows.columns))
         for column in rows.columns:
             value = column.value(alias)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from contextlib import closing
 
+import pyarrow as pa
 import pymysql
 import pytest
+from gateway_world import World
 from mariadb_server import MariaDbServer
 from mysql_cases import T, ask, cases, connect, differences, differences_in_section, load
 from mysql_world import client, gateway
@@ -13,6 +15,7 @@ from mysql_world import client, gateway
 from accel_dask.metastore.records import put_record
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
+from accel_dask.model.member import WireProtocol
 
 __all__ = ["client", "gateway"]
 pytestmark = pytest.mark.conformance
@@ -204,3 +207,14 @@ def test_fallback_engine_runs_translated_query(gateway, mariadb, selected):
     with connect(gateway.port, "behind") as behind:
         assert "\n".join(differences(behind, mariadb, [sql])) == ""
     assert not executor.tickets
+
+
+def test_column_does_not_hide_a_generated_table_alias():
+    with closing(World(protocol=WireProtocol.MYSQL)) as world:
+        world.tenant("acme")
+        rows = pa.table({"id": [1, 2], "t1": [{"id": 0}] * 2})
+        world.serve("acme", {"readings": (1, [rows])})
+        world.start()
+        earlier = "SELECT count(*) FROM readings b WHERE b.id < a.id"
+        with connect(world.port) as client:
+            assert ask(client, f"SELECT ({earlier}) FROM readings a ORDER BY id") == [(0,), (1,)]
