@@ -37,7 +37,7 @@ TABLES = {
         'p' || i % 29 AS sku, (i * 7 % 41)::SMALLINT AS origin, i % 2 AS channel, (i % 97)::DECIMAL(9, 2) AS price
         FROM range(3000) t(i)""",
     "stores": """SELECT CASE WHEN i < 40 THEN i END::INTEGER AS id, CASE WHEN i % 9 > 0 THEN 'r' || i % 2 END AS Region,
-        i % 4 AS nation, i % 2 AS name, [i] AS area FROM range(42) t(i)""",
+        i % 4 AS nation, i % 2 AS name, [i / 2] AS area FROM range(42) t(i)""",
     "products": "SELECT 'p' || i AS sku, 'b' || i % 2 AS brand, (i % 2)::INTEGER AS pack FROM range(25) t(i)",
     "nations": "SELECT i AS nation, 'n' || i % 2 AS name FROM range(3) t(i)",
     "twice": "SELECT i % 2 AS channel, 'c' || i AS label FROM range(3) t(i)",
@@ -572,7 +572,7 @@ def test_required_rollup_serves_its_statement(plain: duckdb.DuckDBPyConnection) 
         ("twice[channel = channel].label", ValidationFailed, ["twice", "channel"]),
         ("ALL copies[channel = channel]", ValidationFailed, ["copies", "channel", "16"]),
         ("codes[code = channel].kind", SchemaUnsupported, ["code", "VARCHAR", "BIGINT"]),
-        (f"{STORE}.area", SchemaUnsupported, ["area", "BIGINT[]"]),
+        (f"{STORE}.area", SchemaUnsupported, ["area", "DOUBLE[]"]),
         (f"{STORE}.regions", SchemaUnsupported, ["regions", "Region"]),
         ("stores[id = shop]", SchemaUnsupported, ["shop"]),
     ],
