@@ -240,6 +240,18 @@ def test_equality_deletes_apply_to_files_without_field_ids(lake: Lake) -> None:
     assert rows_of(lake.load(lake.plan(columns=("a",)))) == [(2,)]
 
 
+def test_bounds_from_an_earlier_name_mapping_skip_no_deletes(lake: Lake) -> None:
+    rows, path = pa.table({"a": [1, 2], "b": [11, 12]}), lake.path / "plain.parquet"
+    table = lake.catalog.create_table("ns.t", schema=rows.schema)
+    pq.write_table(rows, path)
+    table.add_files([f"file://{path}"])
+    swapped = '[{"field-id": 1, "names": ["b"]}, {"field-id": 2, "names": ["a"]}]'
+    with table.transaction() as change:
+        change.set_properties({"schema.name-mapping.default": swapped})
+    add_equality_deletes(table, pa.table({"a": [11]}), has_statistics=True)
+    assert rows_of(lake.load(lake.plan())) == [(12, 2)]
+
+
 def test_equality_and_position_deletes_combine(lake: Lake) -> None:
     table = simple_table(lake, a=[1, 2, 3, 4], b=["x", "y", "x", "z"])
     add_position_deletes(table, lambda n: n == 1)

@@ -85,7 +85,18 @@ def plan_snapshot(planned: PlanInputs, *, trusts_statistics: bool = True) -> Sou
     fields = _selected_fields(planned, refused)
     live = _live_files(planned)
     keys = delete_keys(planned, live)
-    needed = tuple(without_idle_deletes(one, keys) for one in live)
+    mapping = planned.table.name_mapping()
+    paths = (one.data.file.file_path for one in live)
+    imported = {path: _names_in_file(planned, mapping, path) for path in paths} if mapping else {}
+    needed = tuple(
+        one if imported.get(one.data.file.file_path) else without_idle_deletes(one, keys)
+        for one in live
+    )
+    extra_keys = unselected_keys(keys.values(), fields)
+    files = (
+        _data_file(planned, fields, extra_keys, imported.get(one.data.file.file_path), one)
+        for one in (needed if trusts_statistics else live)
+    )
     idle_deletes = IdleDeletes.SKIPPED if trusts_statistics else IdleDeletes.APPLIED
     return SourceSnapshot(
         snapshot_id=SnapshotId(
@@ -96,7 +107,7 @@ def plan_snapshot(planned: PlanInputs, *, trusts_statistics: bool = True) -> Sou
         sequence=history_order(planned),
         committed_ns=planned.snapshot.timestamp_ms * 10**6 if planned.snapshot else 0,
         columns=tuple(map(_column, fields)),
-        files=_data_files(planned, fields, needed if trusts_statistics else live, keys),
+        files=tuple(sorted(files, key=lambda file: file.path)),
         idle_deletes=IdleDeletes.NONE if needed == live else idle_deletes,
         sort_by=_sort_columns(planned, {field.field_id: field.name for field in fields}),
         bucketed_by=tuple(
@@ -171,41 +182,30 @@ def _sort_columns(planned: PlanInputs, selected: dict[int, str]) -> tuple[str, .
 def _live_files(planned: PlanInputs) -> tuple[LiveFile, ...]:
     if planned.snapshot is None:
         return ()
-    live = live_files(planned.table, planned.snapshot)
-    return tuple(one for one in live if _row_count(planned, one.data.file))
-
-
-def _data_files(
-    planned: PlanInputs,
-    fields: Sequence[NestedField],
-    live: Sequence[LiveFile],
-    keys: Mapping[int, NestedField],
-) -> tuple[DataFile, ...]:
-    extra_keys = unselected_keys(keys.values(), fields)
-    mapping = planned.table.name_mapping()
-    files = [_data_file(planned, fields, extra_keys, mapping, one) for one in live]
-    return tuple(sorted(files, key=lambda file: file.path))
+    listed = live_files(planned.table, planned.snapshot)
+    live = tuple(one for one in listed if _row_count(planned, one.data.file))
+    for file in (one.data.file for one in live):
+        if file.file_format != FileFormat.PARQUET:
+            raise NotAcceleratable(
+                f"{planned.where}: {file.file_path} is in {file.file_format.name} format. Only "
+                "Parquet is supported. Rewrite the table's data files as Parquet."
+            )
+        if file.key_metadata:
+            raise NotAcceleratable(
+                f"{planned.where}: {file.file_path} is encrypted, which is not supported."
+            )
+    return live
 
 
 def _data_file(
     planned: PlanInputs,
     fields: Sequence[NestedField],
     keys: Sequence[NestedField],
-    mapping: NameMapping | None,
+    names: Mapping[int, str] | None,
     live: LiveFile,
 ) -> DataFile:
     file = live.data.file
-    if file.file_format != FileFormat.PARQUET:
-        raise NotAcceleratable(
-            f"{planned.where}: {file.file_path} is in {file.file_format.name} format. Only "
-            "Parquet is supported. Rewrite the table's data files as Parquet."
-        )
-    if file.key_metadata:
-        raise NotAcceleratable(
-            f"{planned.where}: {file.file_path} is encrypted, which is not supported."
-        )
     read = (*fields, *keys) if live.equality_deletes else fields
-    names = _names_in_file(planned, mapping, file.file_path) if mapping else None
     spec = planned.table.specs()[file.spec_id]
     return DataFile(
         path=file.file_path,
