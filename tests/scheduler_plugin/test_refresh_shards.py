@@ -12,6 +12,7 @@ import pytest
 from daily_files import day_file, snapshot_of
 from simulated_world import make_dataset
 
+from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.dataset import ColdPolicy, Spread
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.snapshot import ColumnStats, DataFile, DeletionVector, SourceBucket
@@ -226,3 +227,11 @@ def test_another_distribution_reuses_no_shard(change: dict[str, Any]) -> None:
     history = History(distribute_by="n")
     history.dataset = replace(history.dataset, **change)
     assert history.refresh(DAYS) == set(DAYS)
+
+
+def test_a_file_that_is_listed_twice_is_rejected() -> None:
+    files = [*DAYS, DAYS[3]]
+    with pytest.raises(NotAcceleratable, match="2 times"):
+        History(files)
+    with pytest.raises(NotAcceleratable, match="2 times"):
+        History().refresh(files)

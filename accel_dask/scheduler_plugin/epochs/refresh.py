@@ -55,12 +55,12 @@ def cut_refresh(
     as `served`, the existing tasks are returned and `merged` is ignored.
 
     Raises:
-        SchemaUnsupported: In the same cases as `cut_shards`.
+        SchemaUnsupported, NotAcceleratable: In the same cases as `cut_shards`.
     """
     (empty,) = cut_shards(dataset, replace(snapshot, files=()))
     files = {file.path: file for file in snapshot.files}
     before = [file for shard in served.tasks for file in shard.files]
-    has_duplicates = len(files) < len(snapshot.files) or len({f.path for f in before}) < len(before)
+    has_duplicates = len(files) < len(snapshot.files)
     if not dataset.merges_shards or served.cut != cut_digest(dataset, empty) or has_duplicates:
         return cut_shards(dataset, snapshot)
     unchanged = {file.path for file in before if files.get(file.path) == file}

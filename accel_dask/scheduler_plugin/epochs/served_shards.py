@@ -45,7 +45,7 @@ def cut_reusing_served(
     Where possible, the shards of the dataset's current epoch are reused.
 
     Raises:
-        SchemaUnsupported: In the same cases as `cut_shards`.
+        SchemaUnsupported, NotAcceleratable: In the same cases as `cut_shards`.
         StoreUnavailable: If the metastore does not respond.
     """
     dataset = with_shards_that_fit(view, dataset, snapshot)

@@ -18,11 +18,12 @@ from __future__ import annotations
 import hashlib
 import math
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
-from accel_dask.errors import QueryError, SchemaUnsupported
+from accel_dask.errors import NotAcceleratable, QueryError, SchemaUnsupported
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.bounds import bound_key, merge_stats
 from accel_dask.model.datasets.dataset import Dataset
@@ -102,7 +103,14 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
     Raises:
         SchemaUnsupported: If a sort column, a rollup column or the distribution key is missing or
             has an unsuitable type.
+        NotAcceleratable: If a file is listed twice. Loaders and shard IDs identify files by path.
     """
+    for path, count in Counter(file.path for file in snapshot.files).items():
+        if count > 1:
+            raise NotAcceleratable(
+                f"{dataset.dataset_id}: Snapshot {snapshot.snapshot_id} lists {path} {count} "
+                "times. Remove the repeated entries from the table, and publish again."
+            )
     sort_by = effective_sort(dataset, snapshot.columns, snapshot.sort_by)
     check_rollup_columns(dataset.dataset_id, dataset.rollups, snapshot.columns)
     like = LoadTask(
