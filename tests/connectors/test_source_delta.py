@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import json
 import math
+import os
 import random
 import shutil
 import string
@@ -19,7 +20,7 @@ import pytest
 from batches import divided
 from bitmaps import bitmap_of
 from cold_reading import cold_engine
-from deltalake import DeltaTable, write_deltalake
+from deltalake import DeltaTable, convert_to_deltalake, write_deltalake
 from iceberg_lake import load_snapshot, rows_of
 
 from accel_dask.connectors.describe import snapshots_of
@@ -461,3 +462,14 @@ def test_corrupt_deletion_vector_fails_load_and_cold_read(tmp_path: Path, sail: 
     vector.unlink()
     with pytest.raises(SnapshotGone, match="deletion_vector"):
         load_snapshot(dataset_of(path), planned, tmp_path)
+
+
+def test_a_new_file_with_the_path_and_size_of_a_removed_one_is_loaded(tmp_path: Path) -> None:
+    path = tmp_path / "t"
+    for value in (1, 2):
+        path.mkdir()
+        pq.write_table(pa.table({"a": [value]}), path / "0.parquet", compression="none")
+        os.utime(path / "0.parquet", (value, value))
+        convert_to_deltalake(path)
+        assert rows_of(load_snapshot(dataset_of(path), plan(path), tmp_path)) == [(value,)]
+        shutil.rmtree(path)

@@ -296,3 +296,10 @@ def test_bitmap_has_sparse_dense_and_empty_containers() -> None:
     vector = DeletionVector(record_count=int(mask.sum()))
     file = DataFile(path="a", size_bytes=0, record_count=len(mask), deletion_vector=vector)
     assert deleted_bits(bitmap_of(mask), file) == np.packbits(mask).tobytes()
+
+
+def test_a_file_that_is_added_again_gets_a_new_shard(lake: Lake) -> None:
+    (before,) = cut_shards(lake.dataset("imported"), lake.plan("imported"))
+    lake.execute("UPDATE ducklake_data_file SET data_file_id = data_file_id + 1000")
+    (after,) = cut_shards(lake.dataset("imported"), lake.plan("imported"))
+    assert after.shard_id != before.shard_id

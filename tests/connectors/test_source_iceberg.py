@@ -893,3 +893,13 @@ def test_decimals_with_all_their_digits_are_loaded(lake: Lake) -> None:
 
 
 # --- helpers that write what PyIceberg cannot ---
+
+
+def test_a_new_file_with_the_path_and_size_of_a_removed_one_is_loaded(lake: Lake) -> None:
+    table = lake.catalog.create_table("ns.t", schema=pa.schema({"a": pa.int64()}))
+    path = lake.path / "nightly.parquet"
+    for value in (1, 2):
+        pq.write_table(pa.table({"a": [value]}), path, compression="none")
+        table.add_files([f"file://{path}"])
+        assert rows_of(lake.load(lake.plan())) == [(value,)]
+        table.delete()

@@ -283,7 +283,7 @@ def _data_files(
     names = tuple((one.column.name, one.in_files) for one in selected if not one.is_partition)
     keys = tuple(one.column.name for one in selected if one.is_partition)
     is_by_id = any(one.column.field_id is not None for one in selected)
-    known = ("path", "size_bytes", "num_records", "deletion_vector")
+    known = ("path", "size_bytes", "modification_time", "num_records", "deletion_vector")
     files = actions.select([name for name in known if name in actions.schema.names]).to_pylist()
     for index, file in enumerate(files):
         path, rows, vector = unquote(file["path"]), file["num_records"], file.get(known[-1])
@@ -293,6 +293,7 @@ def _data_files(
             path=path if _ABSOLUTE.match(path) else f"{planned.root}/{path}",
             size_bytes=file["size_bytes"],
             record_count=rows,
+            origin=str(file["modification_time"]),
             partition="/".join(
                 f"{name}{ordered_text(column[index])}" for name, column in values.items()
             ),

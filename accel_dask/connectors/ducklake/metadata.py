@@ -58,6 +58,7 @@ class LakeFile:
     path: str
     size_bytes: int
     rows: int
+    origin: str
     has_later_rows: bool
     """Whether the file also contains rows of later snapshots, as it can after a compaction."""
     delete_files: Sequence[tuple[str, int]]
@@ -244,6 +245,7 @@ class TableMetadata:
                 path=self._parquet_path(*path),
                 size_bytes=size,
                 rows=rows,
+                origin=f"{self.table.uuid}/{file_id}",
                 has_later_rows=last_snapshot is not None and last_snapshot > snapshot,
                 delete_files=[(self._parquet_path(*row[1:]), row[0]) for row in deletes[file_id]],
                 inlined_deletes=[position for (position,) in inlined.get(file_id, ())],

@@ -251,6 +251,7 @@ def _data_file(
         path=file.path,
         size_bytes=file.size_bytes,
         record_count=file.rows,
+        origin=file.origin,
         partition="/".join(f"key{ordered_text(value)}" for value in values),
         matching=Matching.FIELD_ID,
         stats=tuple(

@@ -49,6 +49,8 @@ class SequencedFile:
     sequence: int
     partition: str
     """A key that uniquely identifies the file's partition and partition spec."""
+    added_in: int | None
+    """The ID of the snapshot that added the file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +82,8 @@ def live_files(table: Table, snapshot: Snapshot) -> tuple[LiveFile, ...]:
     specs = table.specs()
     for entry in _entries(table, snapshot):
         file = entry.data_file
-        sequenced = SequencedFile(
-            file, entry.sequence_number or 0, _partition(specs[file.spec_id], file)
-        )
+        partition = _partition(specs[file.spec_id], file)
+        sequenced = SequencedFile(file, entry.sequence_number or 0, partition, entry.snapshot_id)
         # Spark's v1 manifests omit the content type, and PyIceberg then returns a plain 0.
         if file.content == DataFileContent.DATA:
             data.append(sequenced)

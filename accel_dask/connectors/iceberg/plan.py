@@ -211,6 +211,7 @@ def _data_file(
         path=file.file_path,
         size_bytes=file.file_size_in_bytes,
         record_count=_row_count(planned, file),
+        origin=str(live.data.added_in),
         partition=_partition_text(spec, file),
         matching=Matching.FIELD_ID if names is None else Matching.NAME,
         names=None if names is None else _named(read, names),

@@ -253,6 +253,11 @@ class DataFile:
 
     Empty for immutable files.
     """
+    origin: str = ""
+    """Identifies the addition of an immutable file to its table.
+
+    After the file has been removed, another file can be added with the same path and size.
+    """
     partition: str = ""
     """The file's partition values, formatted as a string. Files can be sorted by this string."""
     matching: Matching = Matching.NAME

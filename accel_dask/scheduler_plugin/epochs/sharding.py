@@ -242,7 +242,7 @@ def shard_id_of(
 
 
 def _deletes(file: DataFile) -> tuple[object, ...]:
-    """Describe the file's deleted rows. The description is hashed into the shard ID.
+    """Describe the file's deleted rows and its origin, which are hashed into the shard ID.
 
     Newer fields of `DataFile` are included only if they are set, so that existing shard IDs do not
     change.
@@ -253,7 +253,7 @@ def _deletes(file: DataFile) -> tuple[object, ...]:
         else delete
         for delete in file.deletes
     )
-    newer = (file.equality, file.deletion_vector, file.part_names or None)
+    newer = (file.equality, file.deletion_vector, file.part_names or None, file.origin or None)
     return deletes, *(one for one in newer if one is not None)
 
 
