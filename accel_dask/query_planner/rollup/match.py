@@ -85,6 +85,7 @@ from accel_dask.sql.nodes import (
     is_read_as_set,
     may_be_opaque,
     opaque_part,
+    outermost,
     own_nodes,
     own_select,
     unparenthesized,
@@ -534,9 +535,10 @@ class RollupMatch:
         """Like `_over_measures`, but evaluate some conditions for each rollup row.
 
         No measure can store a period, a parameter, or a condition that also reads a joined table.
+        The day of a time is evaluated in the same way, because it is often related to today.
         """
         cases = [case for case in call.find_all(exp.Case) if case.this is None]
-        nodes, periods = [*_around_parameters(call)], dict[int, str]()
+        nodes, periods = [*_around_parameters(call), *self._days_in(call, fact)], dict[int, str]()
         for condition in (arm.this for case in cases for arm in case.args["ifs"]):
             names = [self._own_column(one, fact) for one in condition.find_all(exp.Column)]
             is_mixed = len({not name or bool(attribute_of(name)) for name in names}) > 1
@@ -549,6 +551,15 @@ class RollupMatch:
             if not any(edit.start < start < edit.end for edit in edits):
                 periods[id(node)] = Sql("({})", self._text.cut(start, end, edits))
         return self._over_measures(row, call, suffix, fact, periods) if periods else None
+
+    def _days_in(self, call: exp.Expr, fact: Fact) -> Iterator[exp.Expr]:
+        """Yield the operations in `call` on a time column of which only the day matters."""
+        for column in call.find_all(exp.Column):
+            name, node = self._own_column(column, fact), outermost(column, exp.Paren).parent
+            if name and node and node is not call and self.times.allows(column, "day"):
+                is_alone = all(one is column for one in node.find_all(exp.Column))
+                if is_alone and span_of(node) and self._bound.type_of(node).name:
+                    yield node
 
     def _over_measures(
         self,
@@ -598,9 +609,9 @@ class RollupMatch:
     def _measure_column(self, column: exp.Expr) -> Expression:
         """Return the typed expression for a column or a period in the argument of an aggregate."""
         if not isinstance(column, exp.Column):
-            is_cast = isinstance(column, exp.Cast) and not column.find(exp.Column)
+            is_test = type(column.parent) is exp.If and column.arg_key == "this"
             return _as_column(
-                id(column), self._bound.type_of(column).name if is_cast else "BOOLEAN"
+                id(column), "BOOLEAN" if is_test else self._bound.type_of(column).name
             )
         found, known = self._scope.resolve(column), self._scope.column(column)
         name, *path = found[1].split("\0") if found else [""]

@@ -96,6 +96,36 @@ def test_required_rollup_does_not_depend_on_the_date(
     assert required.measures <= {"count(*)", "sum(items)"}
 
 
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres", "postgres:Asia/Tokyo"])
+@pytest.mark.parametrize(
+    ("aggregate", "is_daily"),
+    [
+        ("avg(current_date - placed::date)", True),
+        ("sum(items * (DATE '2024-04-01' - CAST((placed) AS DATE)))", True),
+        ("sum(coalesce(shipped::date, current_date) - placed::date)", True),
+        ("sum(items * (current_date - date(placed)))", True),
+        ("sum(items * (current_date - (placed + INTERVAL '3 hours')::date))", False),
+        ("sum(extract(epoch FROM TIMESTAMP '2024-05-01' - placed))", False),
+    ],
+)
+def test_age_in_days_is_computed_from_daily_buckets(
+    scanning: PlanningGateway, dialect: str, aggregate: str, is_daily: bool
+) -> None:
+    sql = f"SELECT {aggregate} AS x FROM orders WHERE placed > '2024-02-03 10:11'"
+    scan = scanning.plan(sql, dialect)
+    grains = {
+        one.grain
+        for found in bound_requirements(scan.statement, scan.routes)
+        for one in found.requirement.dimensions
+    }
+    assert ("day" in grains) == is_daily
+    rollup = "r: date_trunc('day', placed), date_trunc('day', shipped), shop; sum(items)"
+    with planning_gateway(1, {"orders": [rollup]}, tables=TABLES) as gateway:
+        plan = gateway.plan(sql, dialect)
+        assert bool(plan.datasets[0].rollup) == is_daily, list(plan.rollups)
+        assert gateway.world.run(plan) == scanning.world.run(scan)
+
+
 def test_another_duration_does_not_match() -> None:
     stored = "count_if(shipped - placed > INTERVAL '1 day')"
     with planning_gateway(1, {"orders": [f"r: shop; {stored}"]}, tables=TABLES) as gateway:
