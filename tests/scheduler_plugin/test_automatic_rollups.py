@@ -831,6 +831,16 @@ def test_a_field_gets_a_dictionary_once_it_is_known_to_have_many_values() -> Non
     assert site.serving(distinct)
 
 
+def test_key_that_has_just_failed_to_determine_the_day_is_not_tried_again() -> None:
+    site, keys = Site(), frozenset(["customer"])
+    site.cause = MissingCause.NOT_SMALLER
+    first, second = (requirement(f"{DAY}, customer, {one}") for one in ("channel", "country"))
+    while not site.builds and site.now_ns < 60 * SECOND:
+        site.run([replace(first, keys=keys)])
+    site.run([replace(second, keys=keys)] * 20, steps=5)
+    assert len(site.builds) == 1
+
+
 def test_tiles_with_different_expressions_share_a_rollup() -> None:
     site = Site()
     tiles = [requirement(f"{DAY}, price > {limit}") for limit in range(4)]

@@ -217,6 +217,8 @@ class _Choice:
         self._built = [one for one in facts.dataset.all_rollups if one.name in facts.built]
         actual = [(rollup, facts.built[rollup.name][0]) for rollup in self._built]
         actual += [(one.rollup, one.fraction) for one in ledger.rejections if one.fraction]
+        causes = ((one.rollup, facts.missing.get(one.rollup.name)) for one in ledger.chosen)
+        actual += [(rollup, 1.0) for rollup, cause in causes if cause is MissingCause.NOT_SMALLER]
         self._sizes = facts.measured_sizes(ledger).knowing(
             (content.dimensions, fraction)
             for rollup, fraction in actual
