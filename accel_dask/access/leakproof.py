@@ -38,7 +38,14 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.frontends.duckdb.parameters import is_value
 from accel_dask.sql.functions.table import EXTRACTIONS, FUNCTIONS, names_of
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint, LiteralType
-from accel_dask.sql.nodes import BINARY_COMPARISONS, aliased_as, conjuncts_of, flat, has_only
+from accel_dask.sql.nodes import (
+    BINARY_COMPARISONS,
+    aliased_as,
+    conjuncts_of,
+    flat,
+    has_only,
+    is_joined_list,
+)
 from accel_dask.sql.rewrites.clock import is_clock_call
 from accel_dask.sql.rewrites.inlining import body_of
 from accel_dask.sql.time_zones import zone_names
@@ -233,7 +240,9 @@ class Conditions:
                 on = node.args.get("on")
                 return (on is None or self.is_leakproof(on)) and self._has_safe_keys(node)
             case exp.Pivot() | exp.Lateral():
-                return False
+                return is_joined_list(node)
+            case exp.Unnest(expressions=[exp.Column() as column]) if is_joined_list(node):
+                return bool(self._plain_type(self._column(column) or OutputColumn()).element)
             case exp.Intersect() | exp.Except():
                 # A condition on one side can be applied to the other side too.
                 output = self._names.columns_of(node)

@@ -120,6 +120,33 @@ def test_policy_and_mask_apply_to_the_elements(source: str) -> None:
         assert gateway.world.run(plan) == gateway.world.expected(f"{visible} GROUP BY 1 ORDER BY 1")
 
 
+@pytest.mark.parametrize(
+    ("source", "mask", "has_barrier"),
+    [
+        ("tickets, unnest(tags) u(tag)", "tags", False),
+        ("tickets CROSS JOIN LATERAL unnest(tickets.tags) u(tag)", "tags", False),
+        ("tickets, unnest(tags) u(tag)", "[csv::INT::TEXT]", False),
+        ("tickets, unnest([csv::INT]) u(tag)", "tags", True),
+        ("tickets CROSS JOIN LATERAL unnest([csv::INT]) u(tag)", "tags", True),
+        ("tickets, unnest(tags) u(tag) WHERE tag::INT > 0", "tags", True),
+        ("tickets JOIN unnest(tags) u(tag) ON tag = 1", "tags", True),
+        ("(SELECT [csv::INT] AS l FROM tickets), unnest(l) u(tag)", "tags", True),
+    ],
+)
+def test_restricted_user_reads_a_rollup_unless_a_list_can_fail(
+    source: str, mask: str, has_barrier: bool
+) -> None:
+    """The hidden values of `csv` fail a cast to an integer. A mask then gives NULL."""
+    masks = (Mask(column="tags", expression=mask),) * (mask != "tags")
+    grant = Grant(table="tickets", where="csv IS NULL", masks=masks)
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=(grant,))], ())
+    user = Principal(user="kim", tenant=ACME, roles=("clerk",))
+    with planning_gateway(1, ROLLUPS, access, **SITE) as gateway:
+        plan = gateway.plan(f"SELECT tag, count(*) FROM {source} GROUP BY 1", user=user)
+        assert ("OFFSET 0" in plan.fragments[0].sql) == has_barrier
+        assert has_barrier or plan.datasets[0].rollup
+
+
 def test_loader_counts_the_values_of_a_list_that_can_be_a_dimension() -> None:
     types = {"tags": "VARCHAR[]", "vector": "DOUBLE[]", "nested": "VARCHAR[][]"}
     assert [*map(is_dimension_type, types.values())] == [True, False, False]
