@@ -33,6 +33,7 @@ SELECT {part} AS part, TIMESTAMP '{first}' + to_microseconds(i * {step}) AS ts,
     '{{"kind": ' || ['"view"', '"buy"', 'null'][1 + (hash(i, {salt}, 2) % 3)::INT] || '}}'
         AS payload,
     ts + to_minutes(nullif(hash(i, {salt}, 3) % 5000, 0)::INT) AS shipped,
+    [NULL, [], ['new'], ['new', 'gift']][1 + (hash(i, {salt}, 4) % 4)::INT] AS tags,
     'user ' || (customer + {part} * 100) AS login,
     {part} * {rows_per_part} + if(i = 0, {first_id}, i) AS id
 FROM range({rows}) t(i)
@@ -65,6 +66,7 @@ GRANTS: Final = {
             "customer",
             "payload",
             "shipped",
+            "tags",
             "login",
             "id",
         ),
@@ -262,6 +264,15 @@ KINDS: Final = {
         "FROM sales JOIN stores ON sales.store = stores.store WHERE {when}"
     ),
     "duration": "SELECT avg(date_diff('minute', ts, shipped)) AS wait FROM sales WHERE {when}",
+    "age": "SELECT sum(price * (DATE '2040-01-01' - ts::DATE)) AS n FROM sales WHERE {when}",
+    "list": (
+        "SELECT tag, count(*) AS n FROM sales, unnest(tags) AS u(tag) WHERE {when} "
+        "GROUP BY 1 ORDER BY 1"
+    ),
+    "joined subquery": (
+        "SELECT sum(price * n) AS total FROM sales, (SELECT count(*) AS n FROM stores) AS s "
+        "WHERE {when}"
+    ),
     "guarded filter": "SELECT count(*) AS n FROM sales WHERE {when} AND quantity % 2 = 1",
     "stored condition": "SELECT count(*) AS n FROM sales WHERE {when} AND price > 12.5",
     "subquery": (
@@ -296,7 +307,7 @@ _PAGE: Final = (
 PAGE_ROLLUPS: Final = tuple(
     parse_rollup(f"{name}: date_trunc('day', ts), channel, {rest}")
     for name, rest in {
-        "kinds": "payload->>'kind'; count(*), avg(date_diff('minute', ts, shipped))",
+        "kinds": "payload->>'kind', tags; count(*), avg(date_diff('minute', ts, shipped))",
         "customers": "; bitstring_agg(customer, 0, 499), count(customer)",
         "logins": "; bitstring_agg(login), bitstring_agg(store, 0, 15)",
         "quantities": (
@@ -318,6 +329,7 @@ PAGE_ROLLUPS: Final = tuple(
 ROLLUP_OF: Final = {
     "expression": "kinds",
     "duration": "kinds",
+    "list": "kinds",
     "guarded filter": "quantities",
     "stored condition": "quantities",
     "distinct": "customers",
