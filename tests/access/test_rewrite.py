@@ -594,6 +594,10 @@ def test_barrier_is_used_exactly_if_a_condition_may_fail(condition: str) -> None
         "FROM orders, (SELECT DATE '2026-02-30' AS d) p WHERE day = d",
         "FROM orders, (VALUES (DATE '2026-02-01'), ('x')) p(d) WHERE day = d",
         "FROM orders, (SELECT today() AS d UNION SELECT code::DATE FROM orders) p WHERE day = d",
+        (
+            "FROM (SELECT day, 1 AS n FROM orders UNION ALL (SELECT day, -1 FROM orders "
+            "UNION ALL SELECT code::DATE, 1 FROM orders)) WHERE day = DATE '2026-02-01'"
+        ),
         "FROM orders, range(today(), today() + 3, INTERVAL 1 DAY) p(d) WHERE code = d",
         "FROM orders WHERE day = (SELECT d FROM range(today(), today() + 3, INTERVAL 1 DAY) p(d))",
         "FROM orders WHERE day = (SELECT unnest(range(today(), today() + 3, INTERVAL 1 DAY)))",

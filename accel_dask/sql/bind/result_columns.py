@@ -58,8 +58,11 @@ def selected(select: exp.Select, joined: Joined, types: Types, may_expand: bool)
 
 def combined(operation: exp.SetOperation, left: Output, right: Output) -> Output:
     """Return the output columns of a UNION, INTERSECT or EXCEPT."""
-    # The names come from the left side, so those of the right side need not be known.
-    is_paired = left.is_complete and right.are_all and len(left.columns) == len(right.columns)
+    # The names come from the left side, so those of the right side need not be known. However,
+    # the columns of an incomplete set operation describe only its first branch.
+    is_select = isinstance(operation.expression.unnest(), exp.Select)
+    is_known = right.are_all if is_select else right.is_complete
+    is_paired = left.is_complete and is_known and len(left.columns) == len(right.columns)
     if operation.args.get("by_name") or not is_paired:  # the right side may supply other values
         left = replace(left, columns=tuple(one._replace(copy_of=()) for one in left.columns))
     if operation.args.get("by_name") and left.are_all:

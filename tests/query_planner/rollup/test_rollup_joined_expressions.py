@@ -220,3 +220,16 @@ def test_later_branch_of_a_union_needs_no_alias(by_store: PlanningGateway, item:
     plan = by_store.plan(sql := f"SELECT store, sum(n) FROM ({rows}) GROUP BY 1 ORDER BY 1")
     assert plan.datasets[0].rollup, list(plan.rollups)
     assert by_store.world.run(plan) == by_store.world.expected(sql)
+
+
+@pytest.mark.parametrize(
+    "nested",
+    [
+        "SELECT DATE '2024-01-02', -1 UNION ALL SELECT DATE '2024-03-12', 1",
+        "SELECT DATE '2024-01-02' AS d, 1 AS n UNION BY NAME SELECT DATE '2024-03-12' AS d",
+    ],
+)
+def test_every_branch_of_a_nested_union_counts(by_store: PlanningGateway, nested: str) -> None:
+    days = f"SELECT DATE '2024-01-01' AS d, 1 AS n UNION ALL ({nested})"
+    sql = f"SELECT count(*) FROM sales JOIN ({days}) x ON sold = d"
+    assert by_store.world.run(by_store.plan(sql)) == by_store.world.expected(sql)
