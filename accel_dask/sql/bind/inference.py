@@ -195,8 +195,11 @@ class Inference:
 
     def _listed_numbers(self, items: Sequence[exp.Expr]) -> Type:
         """Return the type of a column of a VALUES list, if all of its `items` are numbers."""
-        found = [self.of(item).plain for item in items]
-        return types.common_type(found) if found and all(x.is_number for x in found) else UNKNOWN
+        found = [*map(self.of, items)]
+        if not found or not all(one.is_number for one in found):
+            return UNKNOWN
+        # An integer literal adapts to the earlier rows, but not to the later ones.
+        return types.common_type([found[0].plain, *found[1:]])
 
     def _shared(self, name: str, scope: Joined, clause: exp.Expr) -> Type:
         """Return the type of a name that no single table supplies: a USING column or an alias."""

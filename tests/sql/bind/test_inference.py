@@ -190,6 +190,14 @@ def test_types_pass_through_queries(database: duckdb.DuckDBPyConnection) -> None
     assert [sql for sql in statements if not found[sql].name] == []
 
 
+def test_numbers_in_a_values_list(database: duckdb.DuckDBPyConnection) -> None:
+    items = [*(f"2::{kind}" for kind in NUMBERS.values()), *NUMBER_LITERALS]
+    draw = random.Random(ROUNDS)
+    lists = ("), (".join(draw.choices(items, k=draw.randint(1, 3))) for _ in range(300 * ROUNDS))
+    found = compare(database, (f"SELECT x FROM (VALUES ({rows})) v(x)" for rows in lists))
+    assert sum(bool(kind.name) for kind in found.values()) > 120
+
+
 def test_names_and_literals_that_can_mislead(database: duckdb.DuckDBPyConnection) -> None:
     statements = [
         "WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT 2.5 FROM r WHERE false) FROM r",
