@@ -609,7 +609,9 @@ class RollupMatch:
     def _measure_column(self, column: exp.Expr) -> Expression:
         """Return the typed expression for a column or a period in the argument of an aggregate."""
         if not isinstance(column, exp.Column):
-            is_test = type(column.parent) is exp.If and column.arg_key == "this"
+            arm = column.parent if column.arg_key == "this" else None
+            case = arm.parent if arm and arm.arg_key == "ifs" else None
+            is_test = type(arm) is exp.If and not (case and case.this)  # unlike `CASE x WHEN y`
             return _as_column(
                 id(column), "BOOLEAN" if is_test else self._bound.type_of(column).name
             )

@@ -126,6 +126,13 @@ def test_age_in_days_is_computed_from_daily_buckets(
         assert gateway.world.run(plan) == scanning.world.run(scan)
 
 
+def test_day_after_when_in_a_simple_case_is_not_a_condition() -> None:
+    sql = "SELECT sum(CASE true WHEN day(placed) THEN items END) FROM orders"
+    rollups = {"orders": ["r: date_trunc('day', placed); sum(items)"]}
+    with planning_gateway(1, rollups, tables=TABLES) as gateway:
+        assert gateway.world.run(gateway.plan(sql)) == gateway.world.expected(sql)
+
+
 def test_another_duration_does_not_match() -> None:
     stored = "count_if(shipped - placed > INTERVAL '1 day')"
     with planning_gateway(1, {"orders": [f"r: shop; {stored}"]}, tables=TABLES) as gateway:
