@@ -166,5 +166,5 @@ setup: ## create the virtual environment and install the test servers
 	@scripts/setup.sh $(VENV) test,check
 
 clean: ## remove the environment and caches
-	rm -rf $(VENV) build dist site *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .coverage htmlcov
+	rm -rf $(VENV) .python build dist site *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .coverage htmlcov
 	rm -rf web/node_modules web/.node flightsql_gateway/protocols/http/static accel_dask/demo/app/static

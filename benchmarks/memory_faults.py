@@ -194,7 +194,7 @@ class GreedyTenant:
             try:
                 _, executor = require_executor(self._cluster.view)
                 fields = Path(f"/proc/{executor.pid}/statm").read_text().split()
-            except (OSError, LookupError):
+            except OSError, LookupError:
                 continue
             resident, shared = (int(n) * os.sysconf("SC_PAGE_SIZE") for n in fields[1:3])
             self._stats.peak_bytes = max(self._stats.peak_bytes, resident)

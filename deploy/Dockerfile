@@ -4,8 +4,8 @@
 #
 # docs/how-to/deploy-with-containers.md describes the build arguments.
 
-# A Debian-based image with Python 3.11 or later and its venv module.
-ARG BASE_IMAGE=python:3.13-slim
+# A Debian-based image with Python 3.14 and its venv module.
+ARG BASE_IMAGE=python:3.14-slim
 # An image that contains /usr/local/bin/etcd. Each master runs one etcd member.
 ARG ETCD_IMAGE=quay.io/coreos/etcd:v3.6.9
 

@@ -130,7 +130,7 @@ class Siblings:
             try:
                 peer, _ = self._socket.accept()
                 threading.Thread(target=self._respond, args=(peer,), daemon=True).start()
-            except (OSError, RuntimeError):  # Closed, or out of descriptors or threads.
+            except OSError, RuntimeError:  # Closed, or out of descriptors or threads.
                 time.sleep(0.1)
 
     def _respond(self, peer: socket.socket) -> None:

@@ -7,11 +7,9 @@ component stores its per-tenant state in a `TenantLocal`, and then needs no clea
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from accel_dask.model.ids import TenantId
-
-T = TypeVar("T")
 
 
 class TenantStates:
@@ -26,7 +24,7 @@ class TenantStates:
             local.close(value)
 
 
-class TenantLocal(Generic[T]):
+class TenantLocal[T]:
     """Holds one value per tenant, just as `threading.local` holds one per thread. Thread-safe."""
 
     def __init__(

@@ -7,6 +7,7 @@
 set -eu
 here=$(cd "$(dirname "$0")/.." && pwd)
 python=$(cd "$1" && pwd)/bin/python
+version=$(cat "$here/.python-version")
 mkdir -p "$2"
 cd "$2"
 tools=$PWD
@@ -47,7 +48,11 @@ if [ ! -e base.done ]; then
     say "building a Debian root file system, which replaces the base image from a registry"
     rm -rf base
     unshare --mount mmdebstrap --quiet --variant=apt \
-        --include=systemd,systemd-sysv,dbus,python3,python3-venv,passwd bookworm base
+        --include=systemd,systemd-sysv,dbus,passwd bookworm base
+    # Debian 12 has an older Python.
+    micromamba create -y -q --always-copy -p "$tools/base/opt/python" --relocate-prefix /opt/python \
+        -c conda-forge "python=$version"
+    for name in python3 "python$version"; do ln -s "/opt/python/bin/$name" base/usr/local/bin/; done
     touch base.done
 fi
 
@@ -64,7 +69,7 @@ END
 checksum=$(cat requirements.txt "$here/requirements.lock" | cksum)
 if [ "$(cat wheels.done 2>/dev/null)" != "$checksum" ]; then
     say "downloading the wheels for the image"
-    "$python" -m pip --python /usr/bin/python3 wheel --quiet --disable-pip-version-check \
+    "$python" -m pip wheel --quiet --disable-pip-version-check \
         --wheel-dir wheels --requirement requirements.txt --constraint "$here/requirements.lock"
     printf '%s\n' "$checksum" >wheels.done
 fi

@@ -263,7 +263,7 @@ def difference(ours: Any, theirs: Any) -> str:
             return str(error)
         return ""
     if isinstance(theirs, list) and isinstance(ours, list) and len(ours) == len(theirs):
-        return next(filter(None, map(difference, ours, theirs)), "")
+        return next(filter(None, map(difference, ours, theirs, strict=True)), "")
     if isinstance(theirs, str) and isinstance(ours, str):
         is_same = ours == theirs or not difference(_words(ours), _words(theirs))
     elif isinstance(theirs, float | np.floating) and isinstance(ours, float | np.floating):

@@ -3,13 +3,14 @@
 #
 # Creates the virtual environment VENV and installs the package with the comma-separated EXTRAS at
 # the versions in requirements.lock. Then installs the servers that those extras use: with apt when
-# run as root, and with micromamba if it is available. Needs only Python 3.11 or newer.
+# run as root, and with micromamba if it is available. The environment uses the version of Python
+# that .python-version names, unless PYTHON is set.
 set -eu
 venv=$1
 extras=${2:-}
 here=$(cd "$(dirname "$0")/.." && pwd)
 lock=$here/requirements.lock
-python=${PYTHON:-python3}
+wanted=$(cat "$here/.python-version")
 
 say() { printf '%s\n' "setup: $*" >&2; }
 has_extra() { case ",$extras," in *",$1,"*) ;; *) return 1 ;; esac; }
@@ -53,12 +54,20 @@ report_missing() {
     say "$1 is not installed, so the tests and checks that need it will be skipped. $2"
 }
 
-"$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
-    say "$("$python" --version) is too old: Python 3.11 or newer is needed (set PYTHON=...)"
-    exit 1
-}
+version_of() { "$1" -c 'import sys; print(*sys.version_info[:2], sep=".")' 2>/dev/null; }
 
-if [ ! -x "$venv/bin/python" ] || ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
+if [ -n "${PYTHON:-}" ]; then
+    "$PYTHON" -c 'import sys; sys.exit(sys.version_info < (3, 14))' || {
+        say "PYTHON=$PYTHON is too old or missing: Python 3.14 or later is needed."
+        exit 1
+    }
+    wanted=$(version_of "$PYTHON")
+fi
+
+if [ "$(version_of "$venv/bin/python")" != "$wanted" ] ||
+    ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
+    python=${PYTHON:-$("$here/scripts/find_python.sh" "$wanted")}
+    [ ! -e "$venv" ] || say "replacing $venv, because it is not a working Python $wanted environment"
     rm -rf "$venv"
     if ! "$python" -m venv "$venv" 2>/dev/null; then
         # Debian ships Python without ensurepip; virtualenv brings its own pip.

@@ -10,7 +10,7 @@ on:
         type: string
       python:
         description: The Python version.
-        default: "3.11"
+        default: "3.14"
         type: string
       minutes:
         description: The time limit of the job.

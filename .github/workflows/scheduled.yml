@@ -31,10 +31,8 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       command: make upgrade reference && .ci/run
-      python: "3.15"
 
   coverage:
     uses: ./.github/workflows/run.yml
     with:
       command: make coverage
-      python: "3.15"

@@ -217,7 +217,7 @@ def _run_query(
     if bounded is not None:
         try:
             return run(bounded), True
-        except (InvalidQuery, UnsupportedQuery):
+        except InvalidQuery, UnsupportedQuery:
             pass  # Run the original SQL, so that the error refers to the user's own text.
     try:
         return run(sql), False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from rich import box
 from rich.table import Table
@@ -15,8 +15,6 @@ from accel_dask.scheduler_plugin.status_records import (
     DatasetRow,
     Summary,
 )
-
-R = TypeVar("R")
 
 _STYLES: Final = {tables.WARNING: "yellow", tables.ERROR: "red"}
 
@@ -45,7 +43,7 @@ def dataset_notes(datasets: Iterable[DatasetRow]) -> tuple[str, ...]:
     )
 
 
-def status_table(described: StatusTable[R], rows: Iterable[R]) -> Table:
+def status_table[R](described: StatusTable[R], rows: Iterable[R]) -> Table:
     table = Table(title=described.title, title_justify="left", box=box.SIMPLE_HEAD, show_edge=False)
     columns = [column for column in described.columns if not column.is_extra]
     for column in columns:

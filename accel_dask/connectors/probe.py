@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 from urllib.parse import SplitResult, urlsplit
 
 from accel_dask.connectors.secret_options import with_secrets
@@ -25,8 +25,6 @@ from accel_dask.object_stores.options import (
 _CONNECT_SECONDS: Final = 5.0
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443, "postgresql": 5432, "mysql": 3306}
 _IP_ADDRESS: Final = re.compile(r"[\d.]+|.*:.*")
-
-T = TypeVar("T")
 
 
 class SourceFile(Protocol):
@@ -65,7 +63,7 @@ class Probe:
         """The object store options that the catalog returned for the table."""
         self._is_connected = False
 
-    def step(
+    def step[T](
         self, label: str, run: Callable[[], T], describe: Callable[[T], str], credentials: str = ""
     ) -> T:
         """Run one step of the check by calling `run`, and return its result.

@@ -6,12 +6,9 @@ import contextlib
 import os
 import threading
 from collections import deque
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Mailbox(Generic[T]):
+class Mailbox[T]:
     """A queue with a single reader. Any thread may call `put`, even after the queue is closed."""
 
     def __init__(self) -> None:

@@ -81,7 +81,7 @@ def _seconds_left(certificate: Path) -> float:
 
     try:
         loaded = x509.load_pem_x509_certificate(certificate.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0.0
     remaining = loaded.not_valid_after_utc - dt.datetime.now(dt.UTC)
     return remaining.total_seconds()

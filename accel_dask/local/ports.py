@@ -51,7 +51,7 @@ def load_ports(directory: Path) -> Ports:
     """Return the ports that the cluster in `directory` used on its previous start."""
     try:
         return decode((directory / _FILE).read_bytes(), Ports)
-    except (OSError, MalformedData):
+    except OSError, MalformedData:
         return Ports()
 
 

@@ -80,7 +80,7 @@ def load_options(directory: Path) -> StartOptions:
     """Return the options last used for the cluster in `directory`, or the defaults."""
     try:
         return decode((directory / _FILE).read_bytes(), StartOptions)
-    except (OSError, MalformedData):
+    except OSError, MalformedData:
         ports = load_ports(directory)  # `LocalAccelCluster` saves no options, so infer them.
         return StartOptions(
             workers=max(1, len(list(directory.glob("logs/worker-*.log")))),

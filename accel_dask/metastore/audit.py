@@ -96,7 +96,7 @@ def _record_of(item: KeyValue | None) -> Record | None:
 def _os_user() -> str:
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # A container may run under a user ID that has no name.
+    except KeyError, OSError:  # A container may run under a user ID that has no name.
         user = str(os.getuid())
     return f"{sudoer} as {user}" if (sudoer := os.environ.get("SUDO_USER")) else user
 

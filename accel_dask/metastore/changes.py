@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.errors import CommitConflict
 from accel_dask.metastore import records
@@ -19,8 +19,6 @@ from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Put, Requirement
 from accel_dask.model.compatibility import check_compatible, check_restored
 from accel_dask.model.ids import Path, Revision
-
-T = TypeVar("T")
 
 COMMIT_SECONDS: Final = 30.0
 Decided = tuple[Record, tuple[Requirement, ...]]
@@ -69,7 +67,7 @@ def change_several(
     )
 
 
-def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) -> T:
+def retry_on_conflict[T](store: StateStore, attempt: Callable[[ClusterView], T]) -> T:
     """Call `attempt` with the latest cluster view, and retry if it raises `CommitConflict`.
 
     Retries stop after `COMMIT_SECONDS`, and the last conflict is raised.

@@ -12,7 +12,7 @@ import logging
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -46,7 +46,6 @@ from accel_dask.model.rollup_workload import RollupLedger, WorkloadReport
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _UNSORTED: Final = msgspec.json.Encoder()
 """A JSON encoder that does not sort the elements of sets.
@@ -139,7 +138,7 @@ def _send(store: StateStore, key: str, reports: Sequence[object], lease_id: int)
     store.commit(Transaction(compares=(CreateRevisionIs(key, 0),), ops=(put,)))
 
 
-def _take(store: StateStore, token: FencingToken, prefix: str, kind: type[T]) -> Iterator[T]:
+def _take[T](store: StateStore, token: FencingToken, prefix: str, kind: type[T]) -> Iterator[T]:
     items = store.read(prefix).items
     _as_leader(store, token, [DeleteOp(item.key) for item in items])
     return _decoded(items, kind)
@@ -151,7 +150,7 @@ def _as_leader(store: StateStore, token: FencingToken, ops: Sequence[Op]) -> Non
         store.commit(Transaction(compares=(leads,), ops=tuple(ops[at : at + MAX_TRANSACTION_OPS])))
 
 
-def _decoded(items: Iterable[KeyValue], kind: type[T]) -> Iterator[T]:
+def _decoded[T](items: Iterable[KeyValue], kind: type[T]) -> Iterator[T]:
     for item in items:
         try:
             yield decode(zlib.decompress(item.value), kind)

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.errors import OutcomeUnknown, StoreUnavailable
 from accel_dask.system.retry import Backoff, retry
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _BACKOFF: Final = Backoff(0.2, 0.2)
 
 
-def retry_during_outage(operation: Callable[[], T], may_retry: Callable[[], bool]) -> T:
+def retry_during_outage[T](operation: Callable[[], T], may_retry: Callable[[], bool]) -> T:
     """Call `operation` and return its result, retrying while the metastore is unavailable.
 
     `operation` must be safe to repeat.

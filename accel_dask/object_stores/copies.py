@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.errors import NotAcceleratable, SourceUnavailable
 from accel_dask.object_stores.objects import Objects
@@ -32,8 +32,6 @@ _MAGIC: Final = b"PAR1"
 _END_BYTES: Final = 8
 """The size of the trailer, which consists of the footer's length and the magic bytes."""
 
-T = TypeVar("T")
-R = TypeVar("R")
 Part = tuple[int, int]
 """A half-open byte range in an object."""
 
@@ -145,7 +143,7 @@ class Copies:
         _write(copy.wanted.location, copy.path, part[0], content)
 
     @staticmethod
-    def _map_concurrently(work: Callable[[T], R], items: Sequence[T]) -> tuple[R, ...]:
+    def _map_concurrently[T, R](work: Callable[[T], R], items: Sequence[T]) -> tuple[R, ...]:
         """Apply `work` to all items concurrently, and stop at the first error."""
         if not items:
             return ()

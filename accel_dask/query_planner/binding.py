@@ -120,7 +120,7 @@ def with_statistics(
             return None
         names = _edited(names, edits, context)
         names = pulled_up(names, context.tenant, context.quota, context.routing)
-    except (QueryError, Unsafe):  # For example, the statement has become too long.
+    except QueryError, Unsafe:  # For example, the statement has become too long.
         return None
     return names, StatisticsParameters(extrema, constants)
 

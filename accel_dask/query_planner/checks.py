@@ -81,7 +81,7 @@ class Check:
             return []
         items = (Sql("({0})::VARCHAR, typeof({0})", one) for one in self._text.previous)
         row = run(route, self._select(listed(items)))
-        return list(map(CheckValue, self._text.previous, row[::2], row[1::2]))
+        return list(map(CheckValue, self._text.previous, row[::2], row[1::2], strict=True))
 
     def previous(
         self, served: DatasetRoute, stored: Sequence[CheckValue], run: RunQuery
@@ -100,7 +100,7 @@ class Check:
             return []
         try:
             return self.values(served, run)
-        except (ColdReadFailed, NotResident):
+        except ColdReadFailed, NotResident:
             return []
 
     def failure(self, new: DatasetRoute, previous: Sequence[CheckValue], run: RunQuery) -> str:
@@ -151,7 +151,7 @@ class Check:
         )
         try:
             return int(run(new, sql)[0])
-        except (GatherLimit, MemoryLimit):
+        except GatherLimit, MemoryLimit:
             if parts >= _MAX_PARTS:
                 raise
         return sum(self._duplicates(new, run, one, 2 * parts) for one in (part, part + parts))

@@ -397,7 +397,7 @@ class Controller:
             logger.warning("%s", error)
             self._is_uncertain = True
             return True
-        except (StoreUnavailable, StoreMismatch):
+        except StoreUnavailable, StoreMismatch:
             raise
         # This commit can never succeed, but it must not block other decisions.
         except StoreError as error:

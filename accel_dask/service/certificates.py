@@ -70,7 +70,7 @@ class Authority:
         """Return whether this authority signed the first certificate in the PEM data."""
         try:
             x509.load_pem_x509_certificate(certificate).verify_directly_issued_by(self._certificate)
-        except (ValueError, TypeError, InvalidSignature):
+        except ValueError, TypeError, InvalidSignature:
             return False
         return True
 

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from accel_dask.config import Role, Settings, read_file_bytes
 from accel_dask.errors import ConfigError, OutcomeUnknown, StoreUnavailable
@@ -46,7 +46,6 @@ from accel_dask.system.supervisor import ProcessSpec, Supervisor
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 ETCD: Final = "etcd"
 _BACKOFF: Final = Backoff(0.1, 1.0)
@@ -227,7 +226,7 @@ def _ip_of(setting: str, host: str, settings: Settings) -> str:
     return ip
 
 
-def _wait_for(what: str, attempt: Callable[[], T]) -> T:
+def _wait_for[T](what: str, attempt: Callable[[], T]) -> T:
     """Call `attempt` until it succeeds. While waiting, periodically log the reason."""
     logged_at = -math.inf
 

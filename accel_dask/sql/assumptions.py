@@ -7,9 +7,8 @@ whole hour. The compilation then serves only the statements whose values have th
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
-_T = TypeVar("_T", bound=Hashable)
 _Values = Sequence[str]
 
 
@@ -22,14 +21,14 @@ class Assumptions:
         self._known: dict[Hashable, tuple[Callable[[_Values], Hashable], Hashable]] = {}
         self._derived: list[Callable[[_Values], str]] = []
 
-    def assume(self, compute: Callable[[_Values], _T], key: Hashable = None) -> _T:
+    def assume[T: Hashable](self, compute: Callable[[_Values], T], key: Hashable = None) -> T:
         """Return a property of the `examples`, and require it of every later statement.
 
         The property must have few values, because each one needs a compilation. Calls with the same
         `key` must compute the same property.
         """
         found = compute, compute(self.examples)
-        return cast("_T", self._known.setdefault(compute if key is None else key, found)[1])
+        return cast("T", self._known.setdefault(compute if key is None else key, found)[1])
 
     def violated_by(self, values: _Values) -> tuple[int, Hashable] | None:
         """Return the index and the value of the first property in which `values` differ, if any."""

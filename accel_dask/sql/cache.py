@@ -7,12 +7,9 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 from accel_dask.sql.lexer.fingerprint import Fingerprint
-
-_K = TypeVar("_K", bound=Hashable)
-_V = TypeVar("_V")
 
 LockProvider = Callable[[], AbstractContextManager[object]]
 """A function that returns a context manager for limiting expensive work.
@@ -52,7 +49,7 @@ class CacheBudget:
 DEFAULT_BUDGET: Final = CacheBudget()
 
 
-class BoundedCache(Generic[_K, _V]):
+class BoundedCache[K: Hashable, V]:
     """A thread-safe LRU map that limits both the number and the total size of its entries."""
 
     def __init__(self, budget: CacheBudget) -> None:
@@ -60,7 +57,7 @@ class BoundedCache(Generic[_K, _V]):
         self._min_size: Final = max(budget.bytes // budget.entries, 1)
         self._max_size: Final = max(budget.bytes // _MAX_SHARE, self._min_size)
         self._capacity = self._free = self._min_size * budget.entries
-        self._entries: OrderedDict[_K, tuple[_V, int]] = OrderedDict()
+        self._entries: OrderedDict[K, tuple[V, int]] = OrderedDict()
         self._lock: Final = threading.Lock()
 
     def __len__(self) -> int:
@@ -71,7 +68,7 @@ class BoundedCache(Generic[_K, _V]):
         """The estimated size of all entries."""
         return self._capacity - self._free
 
-    def get(self, key: _K) -> _V | None:
+    def get(self, key: K) -> V | None:
         """Return the value of `key`, or None if it is missing. A hit counts as a recent use."""
         with self._lock:
             entry = self._entries.get(key)
@@ -80,12 +77,12 @@ class BoundedCache(Generic[_K, _V]):
             self._entries.move_to_end(key)
             return entry[0]
 
-    def discard(self, key: _K) -> None:
+    def discard(self, key: K) -> None:
         """Remove the entry of `key`, if there is one."""
         with self._lock:
             self._free += self._entries.pop(key, _ABSENT)[1]
 
-    def put(self, key: _K, value: _V, size: int = 0) -> bool:
+    def put(self, key: K, value: V, size: int = 0) -> bool:
         """Store `value`, whose estimated memory use is `size` bytes.
 
         Return False, and store nothing, if the value is too large for this cache.
@@ -101,7 +98,7 @@ class BoundedCache(Generic[_K, _V]):
         return True
 
 
-class Memo(dict[_K, _V]):
+class Memo[K: Hashable, V](dict[K, V]):
     """The few latest results of a function, kept by a compiled statement. Thread-safe."""
 
     __slots__ = ("_capacity",)
@@ -109,14 +106,14 @@ class Memo(dict[_K, _V]):
     def __init__(self, capacity: int) -> None:
         self._capacity = capacity
 
-    def put(self, key: _K, value: _V) -> _V:
+    def put(self, key: K, value: V) -> V:
         """Store and return `value`. If the memo is full, its oldest entry is dropped."""
         self[key] = value
         for old in list(self)[: -self._capacity]:
             self.pop(old, None)
         return value
 
-    def compute(self, key: _K, compile_lock: LockProvider, function: Callable[[], _V]) -> _V:
+    def compute(self, key: K, compile_lock: LockProvider, function: Callable[[], V]) -> V:
         """Return the value of `key`, which `function` computes inside `compile_lock` if necessary.
 
         The tiles of several pages often wait for the lock together. Only the first one computes.
@@ -125,7 +122,7 @@ class Memo(dict[_K, _V]):
             with compile_lock():
                 if (known := self.get(key, _ABSENT)) is _ABSENT:
                     known = self.put(key, function())
-        return cast("_V", known)
+        return cast("V", known)
 
 
 class StatementCache:
@@ -140,7 +137,7 @@ class StatementCache:
         self.entries: Final = BoundedCache[Any, Any](CacheBudget(2 * budget.entries, budget.bytes))
         """All entries. A translator uses its own keys, each of which starts with its lexicon."""
 
-    def get(self, kind: type[_V], inputs: Hashable, statement: Fingerprint) -> _V | None:
+    def get[V](self, kind: type[V], inputs: Hashable, statement: Fingerprint) -> V | None:
         """Return the entry of type `kind` for `statement`, or None if there is none.
 
         `inputs` stands for everything else that the entry depends on, such as the user's roles.

@@ -982,7 +982,7 @@ def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Ran
             are_plain = all(_UUID.fullmatch(str(one.value)) for one in constants)
             return _plain(constants, {"string", "text", "uuid"}) if are_plain else None
         return _instants(kind, constants)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

@@ -8,14 +8,12 @@ from collections.abc import Callable, Hashable, Iterator
 from datetime import date
 from fractions import Fraction
 from itertools import permutations
-from typing import Final, TypeVar
+from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.sql.constants import Value, calendar_day, constant_of, microseconds_of
 from accel_dask.sql.nodes import unparenthesized
-
-_Time = TypeVar("_Time", bound=Hashable)
 
 DAYS: Final = "%Y%m%d"
 NUMBERINGS: Final = {
@@ -44,9 +42,9 @@ WIDE_NUMBERS: Final = {
 """The kind of each type that can represent every part of a date."""
 
 
-def numbering_of(
-    node: exp.Expr, part_of: Callable[[exp.Expr], tuple[str, _Time] | None]
-) -> tuple[str, _Time] | None:
+def numbering_of[T: Hashable](
+    node: exp.Expr, part_of: Callable[[exp.Expr], tuple[str, T] | None]
+) -> tuple[str, T] | None:
     """Return the key in `NUMBERINGS` of the sum `node` and the time that it numbers, or None.
 
     `part_of` returns the name of the date part that an expression computes, and its time.

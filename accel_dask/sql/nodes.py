@@ -82,7 +82,9 @@ def equated(condition: exp.Expr) -> tuple[exp.Expr, exp.Expr, bool] | None:
     terms = sorted(map(conjuncts_of, flat(condition, exp.Or)), key=len)
     if [*map(len, terms)] != [1, 2] or (found := equated(terms[0][0])) is None:
         return None
-    are_tested = any(all(map(_tests_for_null, x, found[:2])) for x in (terms[1], terms[1][::-1]))
+    are_tested = any(
+        all(map(_tests_for_null, x, found[:2], strict=False)) for x in (terms[1], terms[1][::-1])
+    )
     return (found[0], found[1], True) if are_tested else None
 
 

@@ -6,15 +6,13 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.assumptions import Assumptions
 from accel_dask.sql.templates import marker_index
-
-_T = TypeVar("_T")
 
 CATALOG = "accel"
 """The name of the catalog that clients see. Its schemas are named after the tenants."""
@@ -283,7 +281,7 @@ class ParsedQuery:
         """Return whether the statement might use the lowercase `name`, even outside its tree."""
         return name in self.identifiers or name in self.calls or name in self.omitted.words
 
-    def find_all(self, *kinds: type[_T]) -> list[_T]:
+    def find_all[T](self, *kinds: type[T]) -> list[T]:
         """Return the `nodes` that are instances of one of `kinds`."""
         index = self._by_type
         found = _subclasses(cast("Hashable", kinds)).intersection(index)

@@ -106,7 +106,7 @@ def is_equal(response: bytes, expected: Sequence[Sequence[Any]]) -> bool:
 
     rows = rows_of(response)
     return len(rows) == len(expected) and all(
-        len(row) == len(wanted) and all(map(is_same, row, wanted))
+        len(row) == len(wanted) and all(map(is_same, row, wanted, strict=True))
         for row, wanted in zip(rows, expected, strict=True)
     )
 

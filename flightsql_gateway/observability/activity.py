@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.ids import TenantId
@@ -21,8 +21,6 @@ from accel_dask.sql.lexer.redaction import without_literals
 from flightsql_gateway.observability.dataset_failures import DatasetFailures
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
-
-T = TypeVar("T", Receipt, QuerySample)
 
 _SHOWN: Final = 6
 """The maximum number of entries in each list."""
@@ -104,11 +102,11 @@ class RecentQueries:
         ]
 
 
-def _slowest_first(queries: Iterable[T]) -> list[T]:
+def _slowest_first[T: (Receipt, QuerySample)](queries: Iterable[T]) -> list[T]:
     return sorted(queries, key=lambda query: -query.total_ms)
 
 
-def _interleaved(queries: Iterable[T]) -> list[T]:
+def _interleaved[T: (Receipt, QuerySample)](queries: Iterable[T]) -> list[T]:
     """Interleave the queries by tenant, so that a busy tenant does not hide the others."""
     seen: Counter[str] = Counter()
     ranked = []

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Hashable, Mapping, Sequence
 from dataclasses import replace
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from accel_dask.access import holes
 from accel_dask.access.leakproof import Assumption
@@ -23,8 +23,6 @@ from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit, ParsedQuery
 
-_T = TypeVar("_T")
-
 
 class _Filter(NamedTuple):
     sql: SqlTemplate
@@ -35,8 +33,8 @@ class _Filter(NamedTuple):
     """The keywords that might be column references if a tile had such an alias, as in `AS "is"`."""
 
 
-class _Tile(NamedTuple, Generic[_T]):
-    tables: _T
+class _Tile[T](NamedTuple):
+    tables: T
     rewritten: Rewritten
     """The rewrite of the statement that the tile came from, with holes for its filters."""
     literals: Sequence[int | None]
@@ -44,7 +42,7 @@ class _Tile(NamedTuple, Generic[_T]):
     identifiers: frozenset[str]
 
 
-class AuthorizedTiles(NamedTuple, Generic[_T]):
+class AuthorizedTiles[T](NamedTuple):
     """The cached parts of one statement, for users who have the same schema and lack no claim."""
 
     cache: StatementCache
@@ -53,7 +51,7 @@ class AuthorizedTiles(NamedTuple, Generic[_T]):
     classes: Sequence[object]
     """The statement's `literal_classes`. It is empty if the user is not restricted."""
 
-    def add(self, parsed: ParsedQuery, tables: _T, rewritten: Rewritten) -> None:
+    def add(self, parsed: ParsedQuery, tables: T, rewritten: Rewritten) -> None:
         """Cache the parts of the statement, given its tree, its tables and its rewrite."""
         if not rewritten.filters:
             return
@@ -85,7 +83,7 @@ class AuthorizedTiles(NamedTuple, Generic[_T]):
         tile = _Tile(tables, rest, parts.tile.literals, frozenset(parsed.identifiers))
         self._put(tile, parts.tile, _places(parts.tile, rewritten.fixed), 2 * len(sql))
 
-    def combined(self) -> tuple[_T, Rewritten] | None:
+    def combined(self) -> tuple[T, Rewritten] | None:
         """Return the statement's tables and its rewrite, or None unless all parts are cached."""
         whole, filters = self.statement.fingerprint, dict[Part, _Filter]()
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import structs
 
@@ -71,8 +71,6 @@ from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import check_named, seen_by
 from flightsql_gateway.routing.transactions import Transactions
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
-
-D = TypeVar("D")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -216,7 +214,9 @@ class Pipeline:
         query = structs.replace(query, translate_ms=milliseconds)
         return Planned(query, plan, table, needs_slot=not self.results.has(query, plan))
 
-    def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
+    def translate[D](
+        self, request: Request[D], is_cancelled: Callable[[], bool]
+    ) -> tuple[Query, D]:
         """Translate a request without running it.
 
         Return two values: the query in DuckDB's SQL, and a description of the result columns in the
@@ -417,7 +417,7 @@ class Pipeline:
             self.run(empty, is_cancelled).close()
         except (InvalidQuery, UnsupportedQuery) as error:
             raise error.public() from None
-        except (AdmissionError, QueryCancelled, QueryError, RoutingError):
+        except AdmissionError, QueryCancelled, QueryError, RoutingError:
             pass  # The caller reports the original error.
 
     def _client_has_result(self, query: Query, plan: QueryPlan) -> bool:

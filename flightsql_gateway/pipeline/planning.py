@@ -97,7 +97,7 @@ class Planner:
             return running.plan
         try:
             return self.plan(query, record, running.table, is_cancelled=is_cancelled)
-        except (QueryCancelled, QueryError):
+        except QueryCancelled, QueryError:
             raise
         except AccelError as error:
             started = time.monotonic()
@@ -276,7 +276,7 @@ class Planner:
         try:
             with self.lock(query, is_cancelled):
                 return result_lineage(query.statement(), self._context(query, table))
-        except (QueryError, NotResident):
+        except QueryError, NotResident:
             return Lineage()
 
     def cached_bytes(self) -> int:

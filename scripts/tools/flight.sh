@@ -12,7 +12,7 @@ environment() {
     "$venv/bin/python" -m pip --python "$place/$1/bin/python" install --quiet --no-compile \
         --disable-pip-version-check "$2"
 }
-environment ibis ibis-gizmosql==1.0.4  # 1.1.1 needs Python 3.12
+environment ibis ibis-gizmosql==1.1.1
 environment dbt dbt-gizmosql==1.11.16
 environment sqlalchemy sqlalchemy-gizmosql-adbc-dialect==0.0.27
 npm install --silent --no-fund --no-audit --prefix "$place/npm" \

@@ -10,7 +10,8 @@ install() { "$place/bin/python" -m pip install --quiet --disable-pip-version-che
 
 if [ ! -f "$place/.done" ] || [ "$0" -nt "$place/.done" ]; then
     echo "superset: installing into $place" >&2
-    [ -x "$place/bin/pip" ] || "$1/bin/python" -m venv "$place"
+    # Superset 6.1 pins versions of NumPy and pandas that have no wheels for Python 3.14.
+    [ -x "$place/bin/pip" ] || { python=$("$here/scripts/find_python.sh" 3.11) && "$python" -m venv "$place"; }
     # Superset imports rich and cachetools without declaring them, and fails with Flask-Caching 2.5.
     # With Flask-SQLAlchemy 3, SQL Lab overrides a query's own LIMIT.
     install apache-superset==6.1.0 psycopg2-binary rich cachetools "flask-caching<2.4" "flask-sqlalchemy<3" "flask<3"

@@ -168,7 +168,7 @@ def differs_from_oracle(oracle: duckdb.DuckDBPyConnection, sql: str, response: R
     if response.rows is None:
         return f"DuckDB succeeds, but we return {response.shown}"
     same = expected.cast(
-        pa.schema(map(pa.field, expected.column_names, response.rows.schema.types))
+        pa.schema(map(pa.field, expected.column_names, response.rows.schema.types, strict=False))
     )
     return "" if printed(same) == printed(response.rows) else f"DuckDB returns {printed(same)[:5]}"
 

@@ -196,7 +196,7 @@ def put_until_done(store: EtcdStore, key: str) -> int:
     while True:
         try:
             return store.commit(Transaction(ops=(PutOp(key, b"end"),), idempotent=True))
-        except (OutcomeUnknown, StoreUnavailable):
+        except OutcomeUnknown, StoreUnavailable:
             assert time.monotonic() < deadline
 
 
@@ -214,7 +214,7 @@ def test_random_kills_leave_counters_exact_and_mirrors_equal(etcd: EmbeddedEtcd)
                 try:
                     add_one(store, name, totals)
                     put_record(store, serving(name, totals["swaps"]))
-                except (OutcomeUnknown, StoreUnavailable):
+                except OutcomeUnknown, StoreUnavailable:
                     continue
 
         counters = [threading.Thread(target=count, args=(f"c{i}",)) for i in range(3)]
@@ -277,7 +277,7 @@ def wait_applied(store: EtcdStore, key: str, value: int) -> bool:
             before = item.value if item else b"0"
             compare = ModRevisionIs(key, item.mod_revision if item else 0)
             store.commit(Transaction(compares=(compare,), ops=(PutOp(key, before),)))
-        except (OutcomeUnknown, StoreUnavailable, CommitConflict):
+        except OutcomeUnknown, StoreUnavailable, CommitConflict:
             assert time.monotonic() < deadline
         else:
             return False
@@ -324,7 +324,7 @@ def test_no_leader_writes_after_its_term(etcd: EmbeddedEtcd) -> None:
                     written.append((revision, token))
             except CommitConflict:
                 refused[0] += 1
-            except (OutcomeUnknown, StoreUnavailable):
+            except OutcomeUnknown, StoreUnavailable:
                 continue
         campaign.close()
 

@@ -135,7 +135,7 @@ def world() -> Iterator[tuple[Session, LocalTransport]]:
 def check(probe: str, ours: Any, theirs: pd.DataFrame, **variables: Any) -> None:
     try:
         expected = eval(probe, {"df": theirs, "pd": pd, **variables})
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return  # pandas fails if a name is duplicated or collides with an argument.
     found = eval(probe, {"df": ours, "pd": apd, **variables})
     found = found.compute() if hasattr(found, "compute") else found

@@ -132,7 +132,7 @@ def check_random_statements(
     for sql in (writer.query() for _ in range(QUERIES)):
         try:
             expected, found = plain_result(plain, sql), client.ask(sql)
-        except (duckdb.BinderException, duckdb.NotImplementedException):
+        except duckdb.BinderException, duckdb.NotImplementedException:
             continue
         except Refused as refused:
             if refused.code != TextLimit.code:  # A few statements have too many joins.

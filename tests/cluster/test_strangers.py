@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urljoin
 
 import psutil
@@ -56,7 +56,6 @@ os.setuid(65534)
 os.execvp("find", ["find", *sys.argv[1:]])
 """
 """Runs in a separate process, because code between fork and exec is unsafe with threads."""
-_T = TypeVar("_T")
 STORE = "weed"
 """The demo's object store, whose public flight data any local user can read."""
 PAGES = ("/", "/accel", "/accel/state.json", "/metrics", "/status", "/info/main/workers.html")
@@ -77,7 +76,7 @@ class Started:
     def processes(self) -> list[psutil.Process]:
         return [one for root in self.roots() for one in (root, *root.children(recursive=True))]
 
-    def of_each(self, inspect: Callable[[psutil.Process], _T]) -> list[_T]:
+    def of_each[T](self, inspect: Callable[[psutil.Process], T]) -> list[T]:
         """Inspect each process, skipping loaders and retired executors that have already exited."""
         found = []
         for process in self.processes():
@@ -383,7 +382,7 @@ def http_get(port: int, page: str) -> tuple[int, bytes]:
         connection.request("GET", page)
         response = connection.getresponse()
         return response.status, response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0, b""
     finally:
         connection.close()

@@ -277,6 +277,11 @@ def test_superset_distribution_works_with_only_its_own_files_and_requirements(
     code = """
 sys.modules["accel_dask"] = None
 import accel_dask_superset.client.drivers.estimate, accel_dask_superset.client.drivers.sqlalchemy
+import ast, inspect
+
+for name, module in list(sys.modules.items()):
+    if name.startswith("accel_dask_superset"):  # Superset runs on an older Python than the server.
+        ast.parse(inspect.getsource(module), name, feature_version=(3, 11))
 """
     done = run_with_base(code, requirements=superset_project["dependencies"], cwd=tmp_path)
     assert done.returncode == 0, done.stderr

@@ -37,9 +37,10 @@ def copy_tracked(path: str, clone: Path) -> None:
 def programs_except(directory: Path, *hidden: str) -> str:
     """Return a value for PATH that has the system's programs, except for `hidden`."""
     directory.mkdir()
-    (directory / "python3").symlink_to(Path(sys.executable).resolve())
+    python = "python" + (ROOT / ".python-version").read_text().strip()
+    (directory / python).symlink_to(Path(sys.executable).resolve())
     for program in Path("/usr/bin").iterdir():
-        if program.name not in {*hidden, "python3"}:
+        if program.name not in {*hidden, python}:
             (directory / program.name).symlink_to(program)
     return str(directory)
 

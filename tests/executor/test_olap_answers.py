@@ -16,7 +16,11 @@ pytestmark = pytest.mark.contract
 def check_same(expected: QueryResult, found: QueryResult, sql: str) -> None:
     assert expected.names == found.names
     told = difference(expected, found)
-    if not told and "order by" in sql.lower() and not all(map(same_row, expected.rows, found.rows)):
+    if (
+        not told
+        and "order by" in sql.lower()
+        and not all(map(same_row, expected.rows, found.rows, strict=True))
+    ):
         told = f"order: expected {expected.rows[:10]}, found {found.rows[:10]}"
     assert not told, f"{sql}\n{told}"
 

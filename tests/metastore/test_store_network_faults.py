@@ -425,7 +425,7 @@ def test_user_logs_in_again_when_token_expires() -> None:
 def _put_after_restart(store: EtcdStore) -> bool:
     try:
         put(store, "k2")
-    except (OutcomeUnknown, StoreUnavailable):
+    except OutcomeUnknown, StoreUnavailable:
         return False
     return True
 

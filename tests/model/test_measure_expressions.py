@@ -81,7 +81,7 @@ def test_types_are_duckdb_s_and_equal_keys_have_equal_values(
             sql = writer.number(1 + seed % 2)
             try:
                 found = measure(f"max({sql})")
-            except (ConfigError, SchemaUnsupported):
+            except ConfigError, SchemaUnsupported:
                 continue
             assert str(measure(str(found))) == str(found)
             expected = evaluated(database, sql)

@@ -284,7 +284,7 @@ async def debugger_of(port: int) -> str:
         try:
             tabs = await asyncio.to_thread(tabs_of, port)
             return next(tab["webSocketDebuggerUrl"] for tab in tabs if tab["type"] == "page")
-        except (OSError, StopIteration):
+        except OSError, StopIteration:
             assert time.monotonic() < deadline, "the browser did not come up"
             await asyncio.sleep(0.2)
 

@@ -322,7 +322,7 @@ def verdict(probe: str, theirs: Any, run: Callable[[str], Any], *refusals: type[
         return "error"
     try:
         same(_shaped(ours), _shaped(theirs), ordered=ordered)
-    except (AssertionError, TypeError, ValueError, AttributeError):
+    except AssertionError, TypeError, ValueError, AttributeError:
         return "wrong"
     return "ok"
 

@@ -151,7 +151,7 @@ def fault(ours: Outcome, theirs: Outcome) -> str:
         return f"is accepted; pandas raises {theirs.error!r}"
     try:
         _assert_same(ours, theirs.value)
-    except (AssertionError, AttributeError, TypeError, ValueError):
+    except AssertionError, AttributeError, TypeError, ValueError:
         return f"gives\n{ours.value!r}\npandas:\n{theirs.value!r}"
     return ""
 

@@ -156,7 +156,7 @@ class FrameListener:
                     self._on_ping(connection)
                 else:
                     self.answer(connection)
-        except (ExecutorUnavailable, OSError):
+        except ExecutorUnavailable, OSError:
             end(connection)
 
     def close(self) -> None:

@@ -50,7 +50,9 @@ def assert_same(pair: Pair, sql: str, values: Any = None, *, binary: bool = Fals
                 error = 1e-13 if kinds[0] == FLOAT8 else 1e-6
                 wanted = [one and pytest.approx(one, rel=error, abs=0) for one in wanted]
             elif kinds[0] == NUMERIC:
-                wanted = [*map(nearly, got, wanted)] if len(got) == len(wanted) else wanted
+                wanted = (
+                    [*map(nearly, got, wanted, strict=True)] if len(got) == len(wanted) else wanted
+                )
         assert got == wanted, sql
 
 

@@ -208,7 +208,7 @@ def difference(
         return f"expected {len(expected.rows)} rows, found {len(found.rows)}" + _sample(
             expected, found
         )
-    if all(map(same_row, expected.rows, found.rows)):
+    if all(map(same_row, expected.rows, found.rows, strict=True)):
         return ""
     if order is not None:
         for number, (wanted, got) in enumerate(zip(expected.rows, found.rows, strict=True)):
@@ -229,7 +229,7 @@ def _same_columns(expected: QueryResult, found: QueryResult) -> bool:
 
 def _multiset_difference(expected: QueryResult, found: QueryResult) -> str:
     wanted, got = sorted(expected.rows, key=_sort_key), sorted(found.rows, key=_sort_key)
-    if all(map(same_row, wanted, got)):
+    if all(map(same_row, wanted, got, strict=True)):
         return ""
     # Doubles that differ in the last digit can make matching rows sort differently.
     left = list(got)
@@ -248,7 +248,7 @@ def _sample(expected: QueryResult, found: QueryResult) -> str:
 
 
 def same_row(wanted: Sequence[Any], got: Sequence[Any]) -> bool:
-    return all(map(same_value, wanted, got))
+    return all(map(same_value, wanted, got, strict=True))
 
 
 def same_value(wanted: Any, got: Any) -> bool:

@@ -11,13 +11,11 @@ import random
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import duckdb
 from hypothesis import strategies as st
 from sqllogic_runner import Layout
-
-T = TypeVar("T")
 
 
 class Choices(Protocol):
@@ -25,7 +23,7 @@ class Choices(Protocol):
 
     def integer(self, low: int, high: int) -> int: ...
 
-    def pick(self, options: Sequence[T]) -> T: ...
+    def pick[T](self, options: Sequence[T]) -> T: ...
 
     def chance(self, percent: int) -> bool: ...
 
@@ -39,7 +37,7 @@ class SeededChoices:
     def integer(self, low: int, high: int) -> int:
         return self._random.randint(low, high)
 
-    def pick(self, options: Sequence[T]) -> T:
+    def pick[T](self, options: Sequence[T]) -> T:
         return self._random.choice(options)
 
     def chance(self, percent: int) -> bool:
@@ -55,7 +53,7 @@ class DrawnChoices:
     def integer(self, low: int, high: int) -> int:
         return self._draw(st.integers(low, high))
 
-    def pick(self, options: Sequence[T]) -> T:
+    def pick[T](self, options: Sequence[T]) -> T:
         return options[self._draw(st.integers(0, len(options) - 1))]
 
     def chance(self, percent: int) -> bool:

@@ -119,7 +119,7 @@ class Walker:
             # The error's own text quotes the line, which could contain a secret.
             problem = ", ".join(filter(None, (error.context, error.problem)))
             self.report(Place(file, error.problem_mark.line + 1), f"Invalid YAML: {problem}.")
-        except (yaml.YAMLError, RecursionError):
+        except yaml.YAMLError, RecursionError:
             self.report(Place(file), "The file is not a YAML text file.")
         else:
             documents = [Value(Place(file, node.start_mark.line + 1), node) for node in nodes]

@@ -85,7 +85,7 @@ def check_snapshot(dataset: Dataset, snapshot: str) -> None:
         ) from error
     except (SnapshotGone, NotAcceleratable) as error:
         raise type(error)(f"{error}\n{snapshot_advice(dataset)}\n{_UNCHANGED}") from error
-    except (ConfigError, LoadError):
+    except ConfigError, LoadError:
         return
 
 
@@ -96,7 +96,7 @@ def snapshot_advice(dataset: Dataset) -> str:
     name = dataset.dataset_id
     try:
         has_none = not snapshots_of(dataset)
-    except (ConfigError, LoadError):  # The source is unreadable from this machine.
+    except ConfigError, LoadError:  # The source is unreadable from this machine.
         has_none = False
     if has_none:
         return no_history_advice(name)

@@ -57,7 +57,7 @@ class Driver:
             options = {**self.options, **self._library()}
             with dbapi.connect(db_kwargs=options, autocommit=True) as connection:
                 yield connection
-        except (AccelError, ImportError):
+        except AccelError, ImportError:
             raise
         except Exception as error:
             if "[Driver Manager] Could not load" in str(error):

@@ -206,7 +206,7 @@ def _with_order(
         served = enum_of(labels).name if labels else ""
         return replace(column, served_type=served, notice=_ENUM_NOTICE)
 
-    return tuple(map(ordered, fields, columns, collations))
+    return tuple(map(ordered, fields, columns, collations, strict=True))
 
 
 def _labels(
@@ -240,7 +240,7 @@ def _read(
     while rows := cursor.fetchmany(_BATCH_ROWS):
         received += len(rows)
         values = zip(*rows, strict=True)
-        yield batch_of(columns, list(map(_array, columns, values)))
+        yield batch_of(columns, list(map(_array, columns, values, strict=True)))
     if is_counted:
         _check_complete(cursor.connection, received)
     if _BEGIN[dialect]:

@@ -59,7 +59,9 @@ def _read(
     cursor.execute(select(columns, base, is_empty=is_empty))
     for page in cursor.pages:
         sent = (kind for _, kind in cursor.columns)
-        yield batch_of(columns, list(map(_array, columns, sent, zip(*page, strict=True))))
+        yield batch_of(
+            columns, list(map(_array, columns, sent, zip(*page, strict=True), strict=True))
+        )
 
 
 def _array(column: ReadColumn, sent: str, values: Sequence[Any]) -> pa.Array:

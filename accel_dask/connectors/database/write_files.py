@@ -88,7 +88,9 @@ def write_files(
         try:
             empty = pa.Table.from_batches([], reader.schema)
             kinds = engine.from_arrow(empty).to_arrow_table().schema.types
-            stored = pa.schema(list(map(pa.field, schema.names, map(_stored_type, kinds))))
+            stored = pa.schema(
+                list(map(pa.field, schema.names, map(_stored_type, kinds), strict=True))
+            )
             if order.keeps_rows_in_place and kinds == schema.types:
                 rows = (b.append_column("part", pa.repeat("", len(b))) for b in source.batches())
             else:

@@ -203,7 +203,7 @@ def _corrected_protocol(protocol: dict[str, Any]) -> dict[str, Any]:
 def _corrected_metadata(metadata: dict[str, Any]) -> dict[str, Any]:
     try:
         schema = _corrected_type(json.loads(metadata["schemaString"]), [])
-    except (ValueError, TypeError, KeyError):  # the library reports a damaged schema
+    except ValueError, TypeError, KeyError:  # the library reports a damaged schema
         return metadata
     return metadata | {"schemaString": _unescaped(schema).decode()}
 
@@ -244,6 +244,6 @@ def _is_known(kind: str) -> bool:
     field = {"name": "c", "type": kind, "nullable": True, "metadata": {}}
     try:
         Schema.from_json(json.dumps({"type": "struct", "fields": [field]}))
-    except (ValueError, DeltaError):
+    except ValueError, DeltaError:
         return False
     return True

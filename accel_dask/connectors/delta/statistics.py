@@ -130,7 +130,7 @@ def _moved(text: str | None, *, is_upper: bool) -> str | None:
             value += timedelta(minutes=1 if is_upper else -1)
         elif is_upper:
             value += timedelta(microseconds=999 if value.microsecond else 999_999)
-    except (ValueError, OverflowError):  # outside the years 1 to 9999
+    except ValueError, OverflowError:  # outside the years 1 to 9999
         return None
     return value.isoformat(" ", "microseconds") + ("+00" if text.endswith("+00") else "")
 

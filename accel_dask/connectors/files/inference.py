@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Final, TypeVar
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -58,7 +58,6 @@ _NULL_LIKE: Final = re.compile(r"[^\d,\s]{1,10}")
 _NUMBERS: Final = (DECIMAL_POINT, DECIMAL_COMMA)
 _STRING: Final = TextType("VARCHAR")
 _NO_HINTS: Final[Mapping[str, str]] = MappingProxyType({})
-_T = TypeVar("_T")
 _Batch = tuple[int, bool, Rows]
 """The number of rows before a batch, whether the batch is in the sample, and the batch."""
 
@@ -332,7 +331,7 @@ class _Table:
             if not is_empty:
                 yield batch
 
-    def _ahead(self, name: str, items: Iterator[_T]) -> Iterator[_T]:
+    def _ahead[T](self, name: str, items: Iterator[T]) -> Iterator[T]:
         """Yield `items`, which a new thread computes in advance."""
         thread = ThreadPoolExecutor(1, name)
         self._threads.callback(thread.shutdown, cancel_futures=True)

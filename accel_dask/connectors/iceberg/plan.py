@@ -248,7 +248,7 @@ def _row_count(planned: PlanInputs, file: ManifestFile) -> int:
         with planned.table.io.new_input(file.file_path).open() as opened:
             return int(pq.read_metadata(opened).num_rows)
     # The footer cannot be read, so accept the manifest's count.
-    except (FileNotFoundError, pa.ArrowInvalid):
+    except FileNotFoundError, pa.ArrowInvalid:
         return file.record_count
 
 

@@ -136,7 +136,7 @@ def bound_text(iceberg_type: IcebergType, bound: bytes | None) -> str | None:
         return None
     try:
         text = _bound_text(iceberg_type, bound)
-    except (struct.error, ValueError, OverflowError):
+    except struct.error, ValueError, OverflowError:
         return None
     is_string = isinstance(iceberg_type, StringType)
     return None if text and not is_string and _UNUSUAL_YEAR.match(text) else text

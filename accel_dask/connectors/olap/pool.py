@@ -5,14 +5,11 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from accel_dask.errors import EngineUnavailable
 
-C = TypeVar("C")
 
-
-class Pool(Generic[C]):
+class Pool[C]:
     """A pool of at most `size` connections, which are opened on demand and reused."""
 
     def __init__(

@@ -225,7 +225,7 @@ class TrinoEngine(OlapEngine):
     def _batches(self, cursor: Any, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
         for page in cursor.pages:
             names, kinds = zip(*cursor.columns, strict=True)
-            arrays = list(map(_result_array, zip(*page, strict=True), kinds))
+            arrays = list(map(_result_array, zip(*page, strict=True), kinds, strict=True))
             yield conform_batch(pa.record_batch(arrays, names=names), schema)
 
     def _cancel(self, connection: Any, cursor: Any) -> None:  # noqa: ARG002

@@ -41,7 +41,7 @@ def read_categories(
             file, read_dictionary=list(names), buffer_size=_BUFFER_BYTES, pre_buffer=False
         )
         return {name: frozenset(_dictionaries(reader, name)) for name in names}
-    except (pa.ArrowException, KeyError, ValueError):  # a schema that only DuckDB can read
+    except pa.ArrowException, KeyError, ValueError:  # a schema that only DuckDB can read
         return dict.fromkeys(names, frozenset([()]))
 
 

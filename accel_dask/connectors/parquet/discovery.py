@@ -75,5 +75,5 @@ def _claim(table: Table, source: SourceSpec) -> SourceSpec | None:
 def _table_by_footer(place: Place, file: ListedFile, directory: str) -> Table | None:
     try:
         return table_by_footer(file.path, read_facts([file], place, directory)[file.path])
-    except (duckdb.Error, LoadError):  # reported when the directory is declared
+    except duckdb.Error, LoadError:  # reported when the directory is declared
         return None

@@ -135,7 +135,7 @@ def entries_of(directory: str, limit: int | None = None) -> tuple[str, ...]:
     try:
         with os.scandir(directory) as scan:
             return tuple(f"{e.path}/" if e.is_dir() else e.path for e in islice(scan, limit))
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return ()
 
 

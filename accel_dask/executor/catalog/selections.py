@@ -197,6 +197,6 @@ def _evaluate(engine: duckdb.DuckDBPyConnection, value: Node, kind: str) -> int 
     try:
         [(sql,)] = engine.execute("SELECT json_deserialize_sql(?)", [json.dumps(tree)]).fetchall()
         [(at_ms,)] = engine.execute(f"SELECT epoch_ms(({sql}))").fetchall()
-    except (duckdb.ProgrammingError, duckdb.DataError, duckdb.NotSupportedError):
+    except duckdb.ProgrammingError, duckdb.DataError, duckdb.NotSupportedError:
         return None  # The statement itself reports the error, if there is one.
     return None if at_ms is None else int(at_ms)

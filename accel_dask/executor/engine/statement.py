@@ -156,7 +156,7 @@ def _check_normalized(sql: bytes) -> Select | None:
     """
     try:
         return _check(sql.decode())
-    except (AccelError, duckdb.Error):
+    except AccelError, duckdb.Error:
         return None
 
 

@@ -274,7 +274,7 @@ class EngineThreads:
         for thread in [one for one in self._retired if not one.is_alive()]:
             try:
                 successor = EngineThread(thread.name)
-            except (RuntimeError, OSError, MemoryError):  # The next call tries again.
+            except RuntimeError, OSError, MemoryError:  # The next call tries again.
                 return
             thread.end()
             with self._lock:

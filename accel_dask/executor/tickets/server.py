@@ -144,7 +144,7 @@ class TicketServer:
                     connection = self.tls.wrap(connection, is_server=True)
             except BlockingIOError:
                 continue
-            except (OSError, MemoryError):
+            except OSError, MemoryError:
                 log.exception("Could not accept a connection")
                 time.sleep(_SPARE_SECONDS)
                 continue

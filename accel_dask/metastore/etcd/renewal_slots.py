@@ -41,7 +41,7 @@ class LeaseSlots:
         """Create the shared memory and return its descriptor."""
         try:
             descriptor = os.memfd_create("accel-leases")
-        except (AttributeError, OSError):  # Python builds for old systems lack `memfd_create`.
+        except AttributeError, OSError:  # Python builds for old systems lack `memfd_create`.
             with tempfile.TemporaryFile() as file:
                 descriptor = os.dup(file.fileno())
         os.ftruncate(descriptor, _BYTES)

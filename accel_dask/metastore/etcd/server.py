@@ -293,7 +293,7 @@ class EmbeddedEtcd:
         member = channel.members[index]
         try:
             response = member.call(method, request, 1.0, ())
-        except (grpc.RpcError, StoreUnavailable):
+        except grpc.RpcError, StoreUnavailable:
             return None
         channel.guard.check_cluster(response.header, member.address)
         return response

@@ -125,7 +125,7 @@ class _Advisor:
             if size < _size(current) and not any(one.is_too_large for one in transfers):
                 changes = tuple(self._changes(trial))
                 # A key with more values divides the rows more evenly.
-                values = min(map(dict.__getitem__, options, trial.values()))
+                values = min(map(dict.__getitem__, options, trial.values(), strict=True))
                 ranked.append(((rows, len(changes), -values, weight), changes))
         return Advice(operation, min(ranked, key=lambda one: one[0])[1] if ranked else ())
 

@@ -104,7 +104,7 @@ def joinable(link: Link, tables: Sequence[Filtered]) -> int | None:
         other, in_range = tables[place.table], 0
         bounds, shards = bounds_of(other.route, place.column, link.other_steps), other.shards
         starts, ends = indexes_of(shards & ~(shards << 1)), indexes_of(~shards & (shards << 1))
-        for run in map(slice, starts, ends):
+        for run in map(slice, starts, ends, strict=True):
             low = LOWEST if "<" in link.operator else min(bounds.lowers[run])
             high = HIGHEST if ">" in link.operator else max(bounds.uppers[run])
             in_range |= own.overlapping(low, high)

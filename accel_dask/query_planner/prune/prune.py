@@ -36,7 +36,9 @@ def prune(
         Scan(reference, route, kept.shards or route.derive(_fencing_shard), implied=kept.implied)
         for reference, route, kept in zip(references, routes, remaining, strict=True)
     ]
-    return scans, Notes(lambda: dict.fromkeys(filter(None, map(_note, scans, remaining))))
+    return scans, Notes(
+        lambda: dict.fromkeys(filter(None, map(_note, scans, remaining, strict=True)))
+    )
 
 
 def _note(scan: Scan, kept: RemainingShards) -> str:

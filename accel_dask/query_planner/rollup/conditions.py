@@ -58,7 +58,7 @@ class Condition(NamedTuple):
         columns = {column.value: column for column in self.columns}
         try:
             return typed(parse_expression(self.sql.fill(values)), lambda one: columns[one.value])
-        except (LookupError, UnsupportedExpression):
+        except LookupError, UnsupportedExpression:
             return None
 
     def assumed(

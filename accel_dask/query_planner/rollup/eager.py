@@ -135,7 +135,7 @@ def _rewrite(scan: Scan, names: Names) -> _Rewrite | None:
     assert select is not None
     try:
         return _Match(select, scan, numbered_text(names.parsed), names).rewrite()
-    except (NoMatch, Unsafe, RecursionError):
+    except NoMatch, Unsafe, RecursionError:
         return None
     except Exception as error:  # The statement can run as it is, so it must not fail.
         logger.exception("Cannot aggregate a table early.", exc_info=without_text(error))

@@ -217,7 +217,7 @@ class Period:
                 if first != start:
                     edge = self._edge(start, end, limit.is_lower)
                     edges[edge.start] = edge, self._rows_in(edge, grain)
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 edge = self._computed_edge(limit, grain)
                 edges[edge.start] = edge, self._rows_in(edge, grain) // max(len(edge.shards), 1)
                 continue

@@ -247,7 +247,7 @@ class Star:
         try:
             parsed = rewritten(before, self._edits(removed), tenant, quota)
             names = bound(parsed, routes, has_definitions=self._names.has_definitions)
-        except (Unsafe, QueryError):
+        except Unsafe, QueryError:
             return None
         columns = {
             one: (fact, self._name(self._origin(one)))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from operator import and_
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec import structs
 
@@ -30,17 +30,15 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
 
-_Compiled = TypeVar("_Compiled")
-
 _MAX_VARIANTS: Final = 6
 _MAX_COMBINATIONS: Final = 32
 """The number of filters, and of combinations of rollups and filters, that a statement keeps."""
 
 
-class Variant(NamedTuple, Generic[_Compiled]):
+class Variant[C](NamedTuple):
     """One run of a statement without some of its joins."""
 
-    query: _Compiled
+    query: C
     statement: Denormalized
     scans: list[Scan]
     arguments: Arguments
@@ -68,14 +66,14 @@ class Variant(NamedTuple, Generic[_Compiled]):
         return structs.replace(choice, scan=Scan(scan.reference, scan.route, scan.shards, edges))
 
 
-class Variants(Generic[_Compiled]):
+class Variants[C]:
     """Compiles and keeps the variants of one statement. Thread-safe."""
 
-    def __init__(self, names: Names, compile_names: Callable[[Names], _Compiled]) -> None:
+    def __init__(self, names: Names, compile_names: Callable[[Names], C]) -> None:
         self._names, self._compile = names, compile_names
         self._stars = Memo[int, Star | None](len(names.scans))
         self._removable = Memo[Hashable, list[frozenset[int]]](_MAX_COMBINATIONS)
-        self._compiled = Memo[Hashable, tuple[Denormalized, _Compiled] | None](_MAX_VARIANTS)
+        self._compiled = Memo[Hashable, tuple[Denormalized, C] | None](_MAX_VARIANTS)
         self._filters = Memo[Hashable, Filter](_MAX_COMBINATIONS)
 
     def of(
@@ -85,7 +83,7 @@ class Variants(Generic[_Compiled]):
         arguments: Arguments,
         context: PlanContext,
         compile_lock: LockProvider,
-    ) -> Iterator[Variant[_Compiled]]:
+    ) -> Iterator[Variant[C]]:
         """Yield the variants that might read a rollup of the table with the index `fact`."""
         current = [scan.route for scan in scans]
         star = self._stars.compute(fact, compile_lock, partial(star_of, self._names, fact, current))
@@ -105,7 +103,7 @@ class Variants(Generic[_Compiled]):
             if statement.unique_joins:
                 tables = (files.table for files in own.route.derive(rollups_of).files)
                 are_unique = (statement.unique_joins.isdisjoint(one.repeating) for one in tables)
-                if not any(usable := [*map(and_, usable, are_unique)]):
+                if not any(usable := [*map(and_, usable, are_unique, strict=True)]):
                     continue
             route = _denormalized(own.route, statement.attributes, tuple(usable), routes)
             original = map(scans.__getitem__, statement.tables)
@@ -121,7 +119,7 @@ class Variants(Generic[_Compiled]):
 
     def _without(
         self, star: Star, removed: frozenset[int], context: PlanContext
-    ) -> tuple[Denormalized, _Compiled] | None:
+    ) -> tuple[Denormalized, C] | None:
         found = star.without(removed, context.quota)
         return found and (found, self._compile(found.names))
 

@@ -274,7 +274,7 @@ class TileCompiler:
 def _template(printer: Printer, run: Run, context: PlanContext) -> TileTemplate | None:
     try:
         return _compile(printer.rebound(run.scans, context), run, context)
-    except (NotMergeable, QueryError, RewriteRejected, RecursionError):
+    except NotMergeable, QueryError, RewriteRejected, RecursionError:
         return None
     except Exception as error:  # The statement can run alone, so it must not fail.
         log.exception("Cannot compile a tile for sharing.", exc_info=without_text(error))

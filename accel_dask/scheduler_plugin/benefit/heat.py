@@ -45,7 +45,7 @@ minute would count as 60 reads per hour.
 def decayed(heats: Sequence[Heat], seconds: float) -> list[Heat]:
     """Return the read counts in `heats` after `seconds` of exponential decay."""
     factors = [math.exp(-seconds / 3600 / hours) for hours in (*WINDOW_HOURS, WINDOW_HOURS[0])]
-    return [tuple(map(float.__mul__, factors, heat)) for heat in heats]
+    return [tuple(map(float.__mul__, factors, heat, strict=False)) for heat in heats]
 
 
 def heated(heat: Heat, reads: int) -> Heat:

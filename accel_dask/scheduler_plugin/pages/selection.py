@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from accel_dask.scheduler_plugin.status_records import (
     DatasetRow,
@@ -15,10 +14,8 @@ from accel_dask.scheduler_plugin.status_records import (
     TenantScoped,
 )
 
-R = TypeVar("R")
 
-
-def matching(rows: Iterable[R], search: str) -> list[R]:
+def matching[R](rows: Iterable[R], search: str) -> list[R]:
     """Return the rows that contain every word of `search`, ignoring case.
 
     Rows that belong to no tenant, such as hosts, always match.

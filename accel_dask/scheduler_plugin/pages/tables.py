@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from html import escape
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from accel_dask.scheduler_plugin.pages.selection import matching
 from accel_dask.scheduler_plugin.status import tables
@@ -18,8 +18,6 @@ from accel_dask.scheduler_plugin.status_records import (
     Summary,
     TenantScoped,
 )
-
-R = TypeVar("R")
 
 STYLE: Final = """
 :host, .bk-clearfix { width: 100%; }
@@ -180,7 +178,7 @@ def _newest_first(epochs: Sequence[EpochRow]) -> list[EpochRow]:
     return sorted(epochs, key=lambda r: (r.tenant, r.dataset, -r.epoch))
 
 
-def _table(table: StatusTable[R], rows: Sequence[R]) -> str:
+def _table[R](table: StatusTable[R], rows: Sequence[R]) -> str:
     if not rows:
         return _note(table.empty)
     more = ""
@@ -207,7 +205,7 @@ def _note(text: str) -> str:
     return f'<div class="none">{escape(text)}</div>' if text else ""
 
 
-def _cell(column: Column[R], row: R) -> str:
+def _cell[R](column: Column[R], row: R) -> str:
     content = column.cell(row)
     cell = Cell(content) if isinstance(content, str) else content
     text = escape(cell.text)

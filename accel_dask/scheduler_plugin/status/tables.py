@@ -32,9 +32,6 @@ from accel_dask.scheduler_plugin.status_records import (
     TenantScoped,
 )
 
-R = TypeVar("R")
-R_contra = TypeVar("R_contra", contravariant=True)
-
 _MIB: Final = 1024 * 1024
 _SNAPSHOT_LENGTH: Final = 20
 _EPOCHS_SHOWN: Final = 8
@@ -70,7 +67,11 @@ class Cell(NamedTuple):
     """
 
 
-class Column(NamedTuple, Generic[R_contra]):
+# mypy does not infer that a type parameter of a NamedTuple is contravariant.
+R_contra = TypeVar("R_contra", contravariant=True)
+
+
+class Column(NamedTuple, Generic[R_contra]):  # noqa: UP046
     heading: str
     cell: Callable[[R_contra], Cell | str]
     kind: str = ""
@@ -82,7 +83,7 @@ class Column(NamedTuple, Generic[R_contra]):
     """
 
 
-class StatusTable(NamedTuple, Generic[R]):
+class StatusTable[R](NamedTuple):
     title: str
     rows: Callable[[Summary], Sequence[R]]
     """Selects the table's rows from the summary."""
@@ -262,7 +263,7 @@ def _shards_ready(row: DatasetRow | EpochRow) -> str:
     return f"{row.shards_ready}/{row.shards}"
 
 
-def _extra(heading: str, cell: Callable[[R], Cell | str], kind: str = "") -> Column[R]:
+def _extra[R](heading: str, cell: Callable[[R], Cell | str], kind: str = "") -> Column[R]:
     return Column(heading, cell, kind, is_extra=True)
 
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from itertools import product
-from typing import Final, TypeVar
+from typing import Final
 
 from sqlglot import exp
 
@@ -34,8 +34,6 @@ from accel_dask.sql.functions.table import names_of
 from accel_dask.sql.nodes import has_only, unparenthesized
 from accel_dask.sql.tree import ParsedQuery, Values, called, parameter_of, span_of
 
-_T = TypeVar("_T", bound=Hashable)
-
 Bounds = Sequence[Constant]
 """Two values that enclose all others apart from NULL, a single value, or nothing if unknown."""
 _Compiled = Callable[[Values], Bounds]
@@ -51,16 +49,16 @@ _DAYS_IN_EVERY_MONTH: Final = 28
 _UNKNOWN: Final = (ValueError, ArithmeticError, RecursionError)
 
 
-def assumed(
-    parsed: ParsedQuery, node: exp.Expr, function: Callable[..., _T | None], *arguments: Hashable
-) -> _T | None:
+def assumed[T: Hashable](
+    parsed: ParsedQuery, node: exp.Expr, function: Callable[..., T | None], *arguments: Hashable
+) -> T | None:
     """Return `function(value, *arguments)` for the value of `node`, or None if that is unknown.
 
     If `node` has parameters, the result becomes one of the statement's `Assumptions`.
     """
     evaluate, assumptions = evaluator(node), parsed.assumptions
 
-    def compute(values: Values) -> _T | None:
+    def compute(values: Values) -> T | None:
         value = evaluate(values)
         return None if value is None else function(value, *arguments)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
-from typing import TypeVar, cast
+from typing import cast
 
 from sqlglot import exp
 
@@ -29,8 +29,6 @@ from accel_dask.sql.printers.duckdb import placeholders
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import TIMESTAMPTZ
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +138,7 @@ def _nodes(query: Query) -> Iterator[Node]:
         yield from _nodes(inner)
 
 
-def _pruned(part: T, used: set[str]) -> T:
+def _pruned[T](part: T, used: set[str]) -> T:
     """Return a part of a query with the unused columns removed from all of its scans."""
     if isinstance(part, Scan):
         return cast("T", _pruned_scan(part, used))

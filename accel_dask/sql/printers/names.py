@@ -165,7 +165,7 @@ def derived_name(
     """
     try:
         return _Printer(parsed, column_name).name(item)
-    except (_Unnamed, RecursionError):
+    except _Unnamed, RecursionError:
         return None
 
 

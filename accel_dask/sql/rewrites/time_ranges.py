@@ -108,7 +108,7 @@ class TimeFunction(NamedTuple):
         in_column = partial(inverted, unix_inverses(self.steps), values=())
         try:
             found = {round(in_column(at * SECOND - EPSILON) / at) for at in _SAMPLE_SECONDS}
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             return False
         return ticks > 0 and (self.is_arithmetic or found == {ticks})
 
@@ -264,7 +264,7 @@ def _terms(
                 return None
             ends[">=" if is_lower is not is_decreasing else "<"] = at
         low, high = domain_of(steps, values)
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return None
     limited = {">=": max(low, ends.get(">=", low)), "<": min(high, ends.get("<", high))}
     terms = [(sign, Constant(kind, at)) for sign, at in limited.items() if isinstance(at, int)]

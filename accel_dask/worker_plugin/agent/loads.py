@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.config import HostSettings
 from accel_dask.errors import (
@@ -82,10 +82,9 @@ This applies only to builds that an epoch is waiting for. The epoch waits only b
 rollups, so such a build must gain CPU priority quickly.
 """
 
-_T = TypeVar("_T")
-_Runner = Callable[
+type _Runner[T] = Callable[
     [LoadOrder, Sequence[str], Callable[[int], str], Callable[[LoaderProgress], None], ForkServer],
-    _T,
+    T,
 ]
 
 
@@ -320,14 +319,14 @@ class HostLoads:
                 error = error_class(outcome.error.code)(outcome.error.message)
                 self._files.load_failed(shard_id, error)
 
-    def _run(
+    def _run[T](
         self,
-        run: _Runner[_T],
+        run: _Runner[T],
         order: LoadOrder,
         reported: ShardId,
         is_wanted: Callable[[], bool],
         urgency_after: Callable[[float], float | None],
-    ) -> _T:
+    ) -> T:
         """Run a loader process within its resource limits, and return the result of `run`.
 
         Args:

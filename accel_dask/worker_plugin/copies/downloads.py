@@ -11,7 +11,7 @@ from concurrent.futures import Future, wait
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.errors import AccelError, NoUsableCopy, ShardDamaged
 from accel_dask.model.cluster import ClusterView
@@ -30,8 +30,6 @@ STORE: Final = "the shard store"
 _STALL_SECONDS: Final = 10.0
 """The time limit for the store or a peer to deliver the next chunk of a file."""
 _MAX_ORIGINS: Final = 4
-
-_T = TypeVar("_T")
 
 
 class _LocalFailure(Exception):
@@ -138,9 +136,9 @@ class Downloads:
             temporary.unlink(missing_ok=True)
 
 
-def _in_time(call: Callable[[], _T]) -> _T:
+def _in_time[T](call: Callable[[], T]) -> T:
     """Run `call` on another thread, because a read from a network file system can hang forever."""
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
     begin(call, "shard-download", future)
     if not wait([future], _STALL_SECONDS).done:
         raise TimeoutError(f"It did not respond within {_STALL_SECONDS:g} s.")

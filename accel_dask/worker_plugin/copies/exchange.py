@@ -21,7 +21,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.errors import DiskFull, MalformedData, ValidationFailed
 from accel_dask.model.cluster import ClusterView
@@ -46,8 +46,6 @@ _SPACE_PER_BYTE: Final = 10
 """A host divides its split only if the spill directory has this multiple of its size free."""
 _POLL_SECONDS: Final = 0.1
 _IN_PROGRESS: Final = b"in progress"
-
-_T = TypeVar("_T")
 
 
 def plan_splits(view: ClusterView, order: LoadOrder) -> dict[WorkerId, Split]:
@@ -99,13 +97,13 @@ class Exchange:
             return _IN_PROGRESS if split_id in self._offers and not bucket else b""
         return read_chunk(split.file(int(bucket)), offset) if bucket else encode(split)
 
-    def build(
+    def build[T](
         self,
         order: LoadOrder,
         divide: Callable[[Split], Split],
-        build: Callable[[LoadOrder], _T],
+        build: Callable[[LoadOrder], T],
         is_wanted: Callable[[], bool],
-    ) -> _T:
+    ) -> T:
         """Call `build` with an order that lists the exchanged `splits`, and return its result.
 
         If the rows do not match their checksums, `build` is called again without them.

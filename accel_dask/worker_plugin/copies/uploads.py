@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.errors import AccelError, ShardDamaged, ShardStoreUnavailable
 from accel_dask.model.cluster import ClusterView
@@ -35,8 +35,6 @@ _CLOSE_SECONDS: Final = 5.0
 _BACKOFF: Final = Backoff(1.0, 30.0)
 _MAX_LISTINGS: Final = 4
 """Above this number of datasets, one listing of the whole store replaces one for each dataset."""
-
-_C = TypeVar("_C")
 
 
 @dataclass(slots=True)
@@ -301,7 +299,7 @@ class Uploads:
             try:  # A file that was damaged in memory must not get a valid signature.
                 with self._files.shard_dir.shard_file(file.shard_id).open("rb") as opened:
                     yield from verified_chunks(iter(lambda: opened.read(MIB), b""), manifest)
-            except (OSError, ShardDamaged):
+            except OSError, ShardDamaged:
                 is_damaged = True
                 raise
 
@@ -317,7 +315,7 @@ class Uploads:
             self._damaged.discard(file)
         return True
 
-    def _with_progress(self, chunks: Iterator[_C]) -> Iterator[_C]:
+    def _with_progress[C](self, chunks: Iterator[C]) -> Iterator[C]:
         for chunk in chunks:
             self._progress_at = time.monotonic()
             yield chunk

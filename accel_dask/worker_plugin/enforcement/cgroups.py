@@ -316,7 +316,7 @@ def _lock(directory: Path) -> int | None:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if directory.stat().st_ino == os.fstat(descriptor).st_ino:  # It has not been removed.
             return descriptor
-    except (BlockingIOError, FileNotFoundError):
+    except BlockingIOError, FileNotFoundError:
         pass
     os.close(descriptor)
     return None

@@ -352,7 +352,10 @@ class Enforcer:
             if self._stopping or self._wake.wait(_IDLE_TICK_SECONDS if confinements else None):
                 break
             before, used = used, [cpu_clock(c.pid) for c in confinements]
-            if max(map(operator.sub, used, before)) >= ACTIVE_CORES * _IDLE_TICK_SECONDS:
+            if (
+                max(map(operator.sub, used, before, strict=True))
+                >= ACTIVE_CORES * _IDLE_TICK_SECONDS
+            ):
                 break
             if tick * _IDLE_TICK_SECONDS >= _IDLE_ROUND_SECONDS:
                 break

@@ -172,7 +172,7 @@ class Activator:
     def _accept(self, endpoint: Endpoint) -> None:
         try:
             connection, _ = endpoint.listener.socket.accept()
-        except (BlockingIOError, ConnectionError):  # A starting process accepts connections too.
+        except BlockingIOError, ConnectionError:  # A starting process accepts connections too.
             return
         prepare(connection)
         set_send_seconds(connection, _HANDSHAKE_SEND_SECONDS)

@@ -38,7 +38,7 @@ def period_bounds(
 
     A period is a month, or several months if the calendar is long.
     """
-    days = filter(None, map(_day_sql, columns, stats)) if rows in _ROWS else ()
+    days = filter(None, map(_day_sql, columns, stats, strict=False)) if rows in _ROWS else ()
     for day in days:
         # `date_trunc` would fail for a date outside the range of timestamps.
         month = f"year({day}) * 12 + month({day}) - 1"

@@ -17,7 +17,6 @@ import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from blake3 import blake3
 
@@ -34,8 +33,6 @@ _SHARD_ID = re.compile(r"[0-9a-f]{32}")
 _TEMPORARY = re.compile(r"[0-9a-f]{32}\.(\d+)\.tmp\.(duckdb|duckdb\.wal|json|spill)")
 LOADER_MODULE = "accel_dask.worker_plugin.loader.main"
 _MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs"})
-
-_Chunk = TypeVar("_Chunk", bound=Chunk)
 
 
 class ShardDir:
@@ -234,7 +231,7 @@ def file_digest(file: Path) -> str:
         return hashlib.file_digest(opened, blake3).hexdigest()  # type: ignore[type-var]
 
 
-def verified_chunks(chunks: Iterable[_Chunk], manifest: ShardManifest) -> Iterator[_Chunk]:
+def verified_chunks[C: Chunk](chunks: Iterable[C], manifest: ShardManifest) -> Iterator[C]:
     """Yield the chunks of a shard file, and then raise `ShardDamaged` if their digest is wrong."""
     digest = blake3()
     for chunk in chunks:

@@ -83,12 +83,12 @@ def validate(
     short = tuple(shortened(one, MEASURED_CHARACTERS) for one in stats)
     estimates = distinct_values(connection, task.columns)
     sampled = sampled_statistics(connection, task.columns, rows, estimates)
-    columns = map(partial(with_outliers, connection), task.columns, short)
+    columns = map(partial(with_outliers, connection), task.columns, short, strict=False)
     with_uniqueness = partial(_with_uniqueness, connection, rows)
     return Loaded(
         rows=rows,
         row_checksum=row_checksum(*hashes),
-        stats=tuple(map(with_uniqueness, task.columns, columns, estimates)),
+        stats=tuple(map(with_uniqueness, task.columns, columns, estimates, strict=True)),
         fields=short[len(task.columns) :],
         periods=period_bounds(connection, task.columns, stats, rows),
         distinct_values=sampled.distinct_values,

@@ -20,15 +20,13 @@ from collections import Counter
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
 from accel_dask.model.fair_slots import NO_USER, Capacity, FairSlots
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
-
-W = TypeVar("W", bound=Hashable)
 
 _INITIAL_SECONDS: Final = 0.01
 """The assumed duration of a tenant's first query."""
@@ -68,7 +66,7 @@ class Durations(Struct):
 
 
 @dataclass(slots=True)
-class Line(Generic[W]):
+class Line[W: Hashable]:
     """The running and waiting queries of one tenant."""
 
     tenant: TenantId
@@ -124,7 +122,7 @@ class Line(Generic[W]):
             del self.user_durations[next(iter(self.user_durations))]
 
 
-class FairQueue(Generic[W]):
+class FairQueue[W: Hashable]:
     """The query slots of one gateway, and each tenant's queue of waiting queries.
 
     The type parameter `W` represents a query.

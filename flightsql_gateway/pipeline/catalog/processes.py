@@ -168,7 +168,7 @@ class Catalogs:
             try:
                 with self._process_of(tenant, scope) as process:
                     reply = run(process)
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 scope.check()
                 continue
             if reply.error_code:

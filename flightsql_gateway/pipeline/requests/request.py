@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Callable
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 import pyarrow as pa
 from msgspec import Struct
@@ -18,8 +18,6 @@ from flightsql_gateway.pipeline.requests.compile_locks import CompileLock
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, ColumnCheck
 from flightsql_gateway.routing.transactions import Transaction
-
-D_co = TypeVar("D_co", covariant=True)
 
 
 class Translators:
@@ -47,12 +45,12 @@ class TranslationContext(NamedTuple):
     """Returns the current time in UTC, without a time zone."""
 
 
-class Translation(Struct, Generic[D_co], frozen=True):
+class Translation[D](Struct, frozen=True):
     """A statement in DuckDB's SQL."""
 
     sql: str
     """The statement. If it is composed SQL, later stages need not parse it."""
-    description: D_co
+    description: D
     """The description of the result columns in the client's dialect."""
     catalog: CatalogFlavor | None = None
     constants: pa.RecordBatch | None = None
@@ -63,14 +61,14 @@ class Translation(Struct, Generic[D_co], frozen=True):
     """`EXPLAIN` or `EXPLAIN ANALYZE`, if the client wants the plan instead of the rows."""
 
 
-class Dialect(Protocol[D_co]):
+class Dialect[D](Protocol):
     """An SQL dialect, with the session settings and parameters needed for translation."""
 
     @property
     def name(self) -> str:
         """The name of the dialect, as shown in receipts."""
 
-    def translate(self, text: str, context: TranslationContext) -> Translation[D_co]:
+    def translate(self, text: str, context: TranslationContext) -> Translation[D]:
         """Translate one statement.
 
         Raises:
@@ -78,11 +76,11 @@ class Dialect(Protocol[D_co]):
         """
 
 
-class Request(Struct, Generic[D_co], frozen=True, kw_only=True):
+class Request[D](Struct, frozen=True, kw_only=True):
     """One statement as a client sent it."""
 
     principal: Principal
-    dialect: Dialect[D_co]
+    dialect: Dialect[D]
     text: str
     parameters: bytes = b""
     """The values of DuckDB's parameters as an Arrow IPC stream with one row, or empty."""

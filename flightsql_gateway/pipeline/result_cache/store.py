@@ -11,12 +11,10 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from flightsql_gateway.pipeline.result_cache.entries import ENTRY_BYTES, CachedResult
 from flightsql_gateway.pipeline.result_cache.keys import DataVersion, Statement
-
-S = TypeVar("S")
 
 MAX_VERSIONS: Final = 3
 """The maximum number of cached results per statement, one for each version of the data.
@@ -30,7 +28,7 @@ text.
 """
 
 
-class ResultStore(Generic[S]):
+class ResultStore[S]:
     """One tenant's cached results and their shortcuts. `S` is the shortcut type. Thread-safe."""
 
     def __init__(self) -> None:

@@ -116,7 +116,7 @@ def with_clock(
         table, _ = seen_by(planner.routing.current(), tenant, query.options.pins, query.transaction)
         compiler = _Compiler(query, table, planner, zones, is_cancelled)
         compiled = compiler.if_current(known) or compiler.compile(statement)
-    except (QueryError, RoutingError):
+    except QueryError, RoutingError:
         return query  # A later stage reports the error.
     values = compiled.split.values(literals) if compiled.split else literals
     check = partial(_check, compiled.types, query.verify)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeVar
 
 from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
@@ -24,8 +23,6 @@ from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import Pins, check_names, split_as_of
 from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
-
-D = TypeVar("D")
 
 
 class TranslationStage:
@@ -49,7 +46,9 @@ class TranslationStage:
         self._access = access
         self._compile_locks = compile_locks
 
-    def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
+    def translate[D](
+        self, request: Request[D], is_cancelled: Callable[[], bool]
+    ) -> tuple[Query, D]:
         """Translate `request` to DuckDB's SQL.
 
         Return two values: the query, and a description of its result columns in the client's

@@ -91,5 +91,5 @@ def _literal(scalar: pa.Scalar) -> str | None:
         if rest or (kind.unit == "ns" and kind.tz is None):  # DuckDB gets a TIMESTAMP_NS.
             return None
         return literal_of(datetime_of(microseconds).replace(tzinfo=kind.tz and dt.UTC))
-    except (pa.ArrowException, ValueError, OverflowError):
+    except pa.ArrowException, ValueError, OverflowError:
         return None  # The executor reports the error.

@@ -127,7 +127,7 @@ class Warmer:
             try:
                 with budget.charging_thread():
                     outcomes.append(self._warm(entries[len(outcomes)], table))
-            except (ResourceExhausted, QueryCancelled):  # Clients' queries need the slots.
+            except ResourceExhausted, QueryCancelled:  # Clients' queries need the slots.
                 deferral.ended.wait(_RETRY_SECONDS)
             except AccelError as error:
                 log.debug("Cannot warm a result of tenant %s: %s", tenant, error.code)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from types import ModuleType
-from typing import Any, Final, NamedTuple, NoReturn, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn
 
 import pyarrow as pa
 from pyarrow import flight
@@ -46,8 +46,6 @@ from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
 from flightsql_gateway.protocols.flight_sql.responses import logged_refusal
 from flightsql_gateway.protocols.flight_sql.shared_port import TEMPORARY_HOST, share_port
 from flightsql_gateway.uploads.service import Caller
-
-T = TypeVar("T")
 
 _METADATA: Final[dict[str, ModuleType]] = {
     "CommandGetCatalogs": get_names,
@@ -345,7 +343,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         result = handler.run(action.body.to_pybytes() if action.body else b"", call)
         return [] if result is None else [result]
 
-    def _guard(
+    def _guard[T](
         self,
         context: flight.ServerCallContext,
         work: Callable[[FlightCall], T],

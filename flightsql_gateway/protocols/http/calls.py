@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from anyio import CapacityLimiter, to_thread
@@ -37,8 +37,6 @@ from flightsql_gateway.protocols.http.connection import Connection, connection_o
 from flightsql_gateway.protocols.http.problems import problem_response
 from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.protocols.sessions.shortcuts import Shortcuts
-
-T = TypeVar("T")
 
 PROTOCOL: Final = "http"
 _LOGINS: Final = CacheBudget(entries=20_000, bytes=40 * 1024 * 1024)
@@ -75,7 +73,7 @@ class HttpCall:
     options: Options
     threads: CapacityLimiter
 
-    async def in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+    async def in_thread[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Call a blocking function on another thread, and return its result."""
         return await to_thread.run_sync(function, *arguments, limiter=self.threads)
 
@@ -109,7 +107,7 @@ class HttpCall:
         return b"".join(chunks)
 
 
-def decoded(body: bytes | str, kind: type[T], what: str = "The request body") -> T:
+def decoded[T](body: bytes | str, kind: type[T], what: str = "The request body") -> T:
     """Parse the JSON in `body` as a value of type `kind`, or raise `InvalidRequest`."""
     try:
         return msgspec.json.decode(body, type=kind)
@@ -119,7 +117,7 @@ def decoded(body: bytes | str, kind: type[T], what: str = "The request body") ->
         ) from error
 
 
-def url_fields(call: HttpCall, kind: type[T]) -> T:
+def url_fields[T](call: HttpCall, kind: type[T]) -> T:
     """Parse the fields of the URL as a value of type `kind`, or raise `InvalidRequest`."""
     fields = call.request.query_params
     if len(fields) != len(fields.multi_items()):

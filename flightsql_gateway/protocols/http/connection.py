@@ -125,12 +125,12 @@ class Connection(HttpToolsProtocol):
         self._answered, self._has_request = cycle, True
         super()._start_asgi_task(cycle, app)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         self._unset_keepalive_if_required()
         for start in range(0, len(data), _FEED_BYTES):
             if self.is_closed():
                 return
-            self._parse(data[start : start + _FEED_BYTES])
+            self._parse(bytes(data[start : start + _FEED_BYTES]))
             if self._header_bytes > MAX_HEADER_BYTES:
                 self.send_400_response(f"The headers exceed the limit of {MAX_HEADER_BYTES} bytes.")
             elif len(self.pipeline) > _MAX_PIPELINED:

@@ -7,7 +7,7 @@ import datetime as dt
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 from starlette.responses import Response
@@ -39,8 +39,6 @@ from flightsql_gateway.observability.query_log.log import user_id_of
 from flightsql_gateway.protocols.http.calls import PROTOCOL, HttpCall, decoded, json_response
 from flightsql_gateway.protocols.http.datasets import exact_name
 from flightsql_gateway.protocols.http.provenance import data_as_of
-
-T = TypeVar("T")
 
 MAX_WAIT_SECONDS: Final = 3600
 _POLL_SECONDS: Final = 0.05
@@ -134,7 +132,7 @@ class Publisher:
         )
         return json_response(outcome)
 
-    async def write(self, call: HttpCall, change: Callable[[Actor], T]) -> T:
+    async def write[T](self, call: HttpCall, change: Callable[[Actor], T]) -> T:
         """Call `change`, which writes to the metastore on behalf of the caller, on a thread.
 
         The writes of a tenant are serialized, so that the tenant cannot flood etcd.

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from anyio import CapacityLimiter, to_thread
 from msgspec import Struct
@@ -60,9 +60,6 @@ class _Exchange(_Provider, frozen=True):
     grant: _Grant
 
 
-P = TypeVar("P", bound=_Provider)
-
-
 class SignIn:
     """The routes of single sign-on. Use this class only on the event loop."""
 
@@ -75,7 +72,9 @@ class SignIn:
             self._route("/sign-in/token", _Exchange, _tokens),
         ]
 
-    def _route(self, path: str, kind: type[P], relay: Callable[[P], dict[str, Any]]) -> Route:
+    def _route[P: _Provider](
+        self, path: str, kind: type[P], relay: Callable[[P], dict[str, Any]]
+    ) -> Route:
         async def endpoint(request: Request) -> Response:
             try:
                 return json_response(await self._relay(relay, decoded(await _body(request), kind)))
@@ -84,7 +83,9 @@ class SignIn:
 
         return Route(path, endpoint, methods=["POST"])
 
-    async def _relay(self, relay: Callable[[P], dict[str, Any]], message: P) -> dict[str, Any]:
+    async def _relay[P: _Provider](
+        self, relay: Callable[[P], dict[str, Any]], message: P
+    ) -> dict[str, Any]:
         issuer = message.issuer
         provider = self._routing.current().providers.by_token.get((issuer, message.audience))
         if provider is None or provider.public_keys:

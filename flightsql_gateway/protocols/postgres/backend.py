@@ -232,7 +232,13 @@ class Backend:
         if not name:
             self._runner.portals.discard(name)
         values = tuple(
-            map(_parameter, cells, prepared.parameters, _are_binary(formats, len(cells)))
+            map(
+                _parameter,
+                cells,
+                prepared.parameters,
+                _are_binary(formats, len(cells)),
+                strict=True,
+            )
         )
         if described is not None and described[0] is prepared:
             portal = described[1]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import cached_property
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import pyarrow as pa
 from msgspec import Struct
@@ -15,8 +15,7 @@ from accel_dask.sql.frontends.postgres.syntax.tree import QueryText, Statement
 from accel_dask.sql.frontends.postgres.types import Field, PgType
 from flightsql_gateway.protocols.rows.cells import slices
 
-T = TypeVar("T")
-Batches = Generator[pa.RecordBatch, None, None]
+Batches = Generator[pa.RecordBatch]
 
 _MAX_TOTAL_BYTES: Final = 2 * 1024 * 1024
 
@@ -134,7 +133,7 @@ class Portal(Struct, frozen=True):
             self.declared.revoke()
 
 
-class Registry(Generic[T]):
+class Registry[T]:
     """A session's prepared statements or portals, by name.
 
     Their number and total size are limited. The unnamed statement or portal is always accepted.

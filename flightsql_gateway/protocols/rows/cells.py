@@ -39,7 +39,7 @@ def python_text(column: pa.Array) -> list[bytes | None] | None:
     if kind.id == _DATE:  # Arrow converts numbers to Python ten times faster than dates.
         try:
             return list(map(_date, column.view(pa.int32()).to_pylist()))
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return None
     if kind.id == _STRING:
         return [None if value is None else value.encode() for value in column.to_pylist()]

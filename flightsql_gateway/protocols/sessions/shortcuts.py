@@ -7,15 +7,13 @@ import re
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.result_cache.shortcuts import Shortcut, is_repeatable
 from flightsql_gateway.protocols.sessions.session import Session
-
-_T = TypeVar("_T")
 
 _STREAK: Final = 3
 _COMMENT: Final = re.compile(rb"(?:/\* [ -)+-~]{0,1000}(?<!/)\*/|-- [ -~]{0,1000}\n)[ \n]{0,8}")
@@ -78,13 +76,13 @@ class Shortcuts:
         """Return the same as `find`, together with a receipt that covers only this hit."""
         return self._find(request, state, table, Shortcut.record_own_hit)
 
-    def _find(
+    def _find[T](
         self,
         request: RequestKey | None,
         state: object,
         table: RoutingTable,
-        record: Callable[[Shortcut, float, str], _T],
-    ) -> tuple[Shortcut, _T] | None:
+        record: Callable[[Shortcut, float, str], T],
+    ) -> tuple[Shortcut, T] | None:
         streak, self._streak = self._streak, 0
         if request is None or not self._results.is_enabled:
             return None

@@ -98,7 +98,7 @@ class ConnectionLimiter:
         for link, login in self._logins.copy().items():
             try:
                 self._authenticator.check(login)
-            except (Unauthenticated, PermissionDenied):
+            except Unauthenticated, PermissionDenied:
                 link.hang_up()
             except AccelError:  # The routing table is stale, so every command fails anyway.
                 return

@@ -16,13 +16,12 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from accel_dask.errors import DeadlineExceeded, GatewayShuttingDown
 from accel_dask.model.access.providers import is_loopback
 from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 
-T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
 StoredResponses = Callable[[bytes], bytes | None]
 """A function that takes the bytes of a request and returns the stored response.
@@ -305,7 +304,7 @@ class Link:
             raise ConnectionResetError("The client ended the TLS session.")
         return data
 
-    def _decrypt(self, step: Callable[[], T]) -> T:
+    def _decrypt[T](self, step: Callable[[], T]) -> T:
         while True:
             try:
                 return step()

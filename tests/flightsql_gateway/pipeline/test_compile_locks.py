@@ -191,7 +191,7 @@ print(full() - before, len(gc.get_objects()))
 """
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="The collector can be incremental.")
+@pytest.mark.skipif(sys.version_info < (3, 14, 5), reason="The collector is incremental.")
 def test_full_collection_runs_only_if_heap_grows_more_than_caches() -> None:
     output = subprocess.check_output([sys.executable, "-c", _COLLECTIONS], text=True)
     without_garbage, with_garbage, objects = map(int, output.split())

@@ -185,7 +185,7 @@ def test_random_statements_on_keyed_tables(plain: duckdb.DuckDBPyConnection, bat
         for sql in (writer.query() for _ in range(count)):
             try:
                 plain.sql(sql).fetchall()
-            except (duckdb.BinderException, duckdb.NotImplementedException):
+            except duckdb.BinderException, duckdb.NotImplementedException:
                 continue
             with suppress(TextLimit):  # A few statements have too many joins.
                 inputs = checked_plan(world, sql).fragments[0].inputs
@@ -203,7 +203,7 @@ def test_random_statements_on_a_replicated_table(
         for sql in (writer.query_of_replicated_table() for _ in range(count)):
             try:
                 plain.sql(sql).fetchall()
-            except (duckdb.BinderException, duckdb.NotImplementedException):
+            except duckdb.BinderException, duckdb.NotImplementedException:
                 continue
             split += "ANTI JOIN accel_m" in checked_plan(world, sql).fragments[0].sql
     assert batch % 3 or split > count // 20

@@ -8,7 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 import pytest
 from planner_spread_world import SpreadWorld, cooled, plain_database, spread_world
@@ -19,7 +19,6 @@ QUERIES: Final = 60
 
 pytestmark = [pytest.mark.property, pytest.mark.timeout(120 + 4 * WORLDS)]
 
-T = TypeVar("T")
 
 _DIMENSIONS = ["carrier", "day", '"at"', "name", "flag", "note", "small", "big", "fee"]
 _DIMENSIONS += ["s.z", "x % 3", "split_part(note, ' ', 2)", "if(gap < 9, 'low', name)"]
@@ -64,10 +63,10 @@ class Writer:
     names: list[str] = field(default_factory=list)
     measures: list[str] = field(default_factory=list)
 
-    def pick(self, options: Sequence[T]) -> T:
+    def pick[T](self, options: Sequence[T]) -> T:
         return self.draw.choice(options)
 
-    def some(self, options: Sequence[T], least: int, most: int) -> list[T]:
+    def some[T](self, options: Sequence[T], least: int, most: int) -> list[T]:
         return self.draw.sample(options, min(len(options), self.draw.randint(least, most)))
 
     def rollup(self, number: int) -> str:

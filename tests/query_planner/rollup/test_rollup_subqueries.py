@@ -163,7 +163,7 @@ def test_random_statements_give_duckdbs_results(gateway: PlanningGateway, kind: 
             sql = re.sub(r"\{(\w+)\}", lambda found: rng.choice(GRAMMAR[found[1]]), sql)
         try:
             expected = world.expected(sql)
-        except (duckdb.BinderException, duckdb.NotImplementedException):
+        except duckdb.BinderException, duckdb.NotImplementedException:
             continue
         plan = gateway.plan(sql)
         found = world.run(plan)

@@ -77,7 +77,7 @@ def test_column_has_only_the_values_of_its_definitions() -> None:
                 result = oracle.sql(sql).to_arrow_table()
                 sql = f"SELECT {', '.join(map(quoted, result.column_names))} {sql}"
                 names = bound(parse(sql, TenantId("acme"), Quota()), [], has_definitions=False)
-            except (duckdb.Error, QueryError):
+            except duckdb.Error, QueryError:
                 continue
             for item, values in zip(names.parsed.tree.expressions, result.columns, strict=True):
                 if possible := traced(item, names):

@@ -90,7 +90,7 @@ def compare(database: duckdb.DuckDBPyConnection, statements: Iterable[str]) -> d
         try:
             actual = [Type.of(str(kind)) for kind in database.sql(sql).types]
             names = bound(sql)
-        except (duckdb.Error, QueryError):
+        except duckdb.Error, QueryError:
             continue
         found[sql] = names.types.of_result(names.parsed.tree, len(actual) - 1)
         if not agrees(found[sql], actual[-1]):

@@ -62,7 +62,7 @@ def check(world: EngineWorld, worlds: Worlds, sql: str, *, is_total: bool) -> No
             return  # Sail fails to plan a few queries, which is not a wrong result
         raise
     told = difference(expected, found)
-    if not told and is_total and not all(map(same_row, expected.rows, found.rows)):
+    if not told and is_total and not all(map(same_row, expected.rows, found.rows, strict=True)):
         told = f"order: {expected.rows[:10]} {found.rows[:10]}"
     assert not told, f"{world.name}: {sql}\n{world.sql(query)}\n{told}"
 
@@ -95,9 +95,9 @@ def edge_queries(worlds: Worlds, forms: tuple[str, ...], count: int) -> list[tup
         try:
             compile_sql(sql, worlds.tables)
             plain_result(worlds.duckdb, sql)
-        except (NotPortable, QueryError, KeyError):
+        except NotPortable, QueryError, KeyError:
             continue
-        except (duckdb.Error, OverflowError):
+        except duckdb.Error, OverflowError:
             continue  # the query fails, or Python cannot represent its dates
         found.append((sql, is_total))
     return found
@@ -122,7 +122,7 @@ def test_random_queries_on_extreme_values_match_duckdb(
                 continue
             try:
                 check(world, worlds, sql, is_total=is_total)
-            except (EngineFailed, EngineDisagrees):
+            except EngineFailed, EngineDisagrees:
                 failed += 1
             except UnsupportedQuery as error:  # the in-memory route also rejects such a sum
                 if "more than 64 bits" not in str(error):

@@ -260,7 +260,7 @@ def test_every_function_is_named_as_duckdb_names_it() -> None:
                 text = f"{function}({arguments})"
                 try:
                     (name,) = database.sql(f"SELECT {text} FROM f").columns
-                except (duckdb.Error, ValueError):
+                except duckdb.Error, ValueError:
                     continue
                 with suppress(QueryError):
                     assert name_of(text) == name or function == "unnest", text

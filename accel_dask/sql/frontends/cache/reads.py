@@ -10,11 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from dataclasses import is_dataclass
 from operator import attrgetter
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from accel_dask.errors import AccelError
 
-_C = TypeVar("_C")
 _MISSING: Final = object()
 
 Reads = Sequence[tuple[Callable[[Any], object], object]]
@@ -50,9 +49,9 @@ class ReadLog:
     def reads(self) -> Reads:
         return tuple(self._reads.values())
 
-    def observe(self, context: _C) -> _C:
+    def observe[C](self, context: C) -> C:
         """Return a proxy for `context`. Each attribute read on the proxy is added to this log."""
-        return cast("_C", _Observed(context, "", self))
+        return cast("C", _Observed(context, "", self))
 
     def add(self, key: tuple[object, ...], read: Callable[[Any], object], result: object) -> None:
         self.is_repeatable &= self._reads.setdefault(key, (read, result))[1] == result

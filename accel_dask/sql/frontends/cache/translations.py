@@ -21,7 +21,7 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple
 
 from accel_dask.errors import AccelError
 from accel_dask.sql.cache import MAX_INLINE_LENGTH, LockProvider, StatementCache
@@ -31,10 +31,6 @@ from accel_dask.sql.frontends.cache.reads import ReadLog, Reads, are_unchanged
 from accel_dask.sql.frontends.constructs import Volatile, contains
 from accel_dask.sql.lexer.fingerprint import MAX_BYTES, Fingerprint, Lexicon, LiteralValue
 from accel_dask.sql.templates import SqlTemplate, marker
-
-_C = TypeVar("_C")
-_R = TypeVar("_R")
-_T = TypeVar("_T")
 
 _MAX_VARIANTS: Final = 8
 """The number of translations of one query or predicate, for different settings and types."""
@@ -156,10 +152,10 @@ class _CompiledQuery(NamedTuple):
         return sql.split(_BOUNDARY)[::2] if sql else None
 
 
-class CachingTranslator(ABC, Generic[_C, _R]):
+class CachingTranslator[C, R](ABC):
     """Translates the queries of one tenant from one dialect. Thread-safe.
 
-    `_C` is the type of the session's context, and `_R` describes the result of a query. Parsing and
+    `C` is the type of the session's context, and `R` describes the result of a query. Parsing and
     the translation of anything but short predicates run inside the caller's `compile_lock`.
     """
 
@@ -192,22 +188,22 @@ class CachingTranslator(ABC, Generic[_C, _R]):
 
     @abstractmethod
     def _translate_query(
-        self, tree: Any, context: _C, log: ReadLog, inputs: Any, defer: Defer | None
-    ) -> tuple[str, _R]:
+        self, tree: Any, context: C, log: ReadLog, inputs: Any, defer: Defer | None
+    ) -> tuple[str, R]:
         """Translate `tree`, and record in `log` what it reads. Do not modify `context`."""
 
     @abstractmethod
-    def _translate_predicate(self, tree: Any, scope: Any, context: _C, values: Values) -> str:
+    def _translate_predicate(self, tree: Any, scope: Any, context: C, values: Values) -> str:
         """Translate a predicate by the ordinary rules. `scope` was passed to `Defer`."""
 
     @abstractmethod
     def _compile_predicate(
-        self, tree: Any, scope: Any, context: _C, values: Values, log: ReadLog
+        self, tree: Any, scope: Any, context: C, values: Values, log: ReadLog
     ) -> Compiled:
         """Compile a predicate for values like `values`, or raise NotSeparable."""
 
     def _compile_query(
-        self, tree: Any, indexes: Mapping[int, int], times: Values, context: _C, defer: Defer | None
+        self, tree: Any, indexes: Mapping[int, int], times: Values, context: C, defer: Defer | None
     ) -> Compiled:
         """Compile a query for `times` like these, or raise NotSeparable; see `_parse_predicate`."""
         del tree, indexes, times, context, defer
@@ -226,7 +222,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         return fingerprint
 
     @staticmethod
-    def _run(compile_lock: LockProvider, step: Callable[..., _T], *arguments: object) -> _T:
+    def _run[T](compile_lock: LockProvider, step: Callable[..., T], *arguments: object) -> T:
         """Call `step` without the lock, and again with it if the step finds expensive work."""
         try:
             return step(*arguments, is_locked=False)
@@ -236,8 +232,8 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             return step(*arguments, is_locked=True)
 
     def _translate(
-        self, text: str, context: _C, parameters: Values | None, options: object, *, is_locked: bool
-    ) -> tuple[str, _R]:
+        self, text: str, context: C, parameters: Values | None, options: object, *, is_locked: bool
+    ) -> tuple[str, R]:
         """Translate a query. `parameters` is None if it is only described. See also `_inputs`."""
         fingerprint = self._fingerprint(text)
         if divided := self._divide(fingerprint, is_locked=is_locked):
@@ -275,10 +271,10 @@ class CachingTranslator(ABC, Generic[_C, _R]):
             self._cache.put(key, divided, _ENTRY_BYTES + size)
         return divided if divided.layout.rest.key else None
 
-    def _script(self, text: str, split: Callable[[str], _T], *, is_locked: bool) -> _T:
+    def _script[T](self, text: str, split: Callable[[str], T], *, is_locked: bool) -> T:
         """Return the cached result of `split(text)`, which runs inside the compile lock."""
         key = self._LEXICON, text
-        found: _T | None = self._cache.get(key)
+        found: T | None = self._cache.get(key)
         if found is None:
             if not is_locked:
                 raise _NeedsLock
@@ -403,7 +399,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         known: _Translation,
         indexes: Mapping[int, int],
         times: Values,
-        context: _C,
+        context: C,
     ) -> _CompiledQuery:
         """Compile `query`, whose translation for `times` is `known`."""
         defer = (lambda index, _: f"{_BOUNDARY}{index}{_BOUNDARY}") if known.clauses else None
@@ -429,7 +425,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
 
         return example._replace(sql=Deferred(sql, parts), start=start, clauses=clauses)
 
-    def _assemble(self, known: _Translation, bound: Bound, context: _C) -> tuple[str, _R]:
+    def _assemble(self, known: _Translation, bound: Bound, context: C) -> tuple[str, R]:
         """Translate the predicates of a query, and insert them into the translation of the rest."""
         if known.sql is None:
             raise NotSeparable
@@ -457,7 +453,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         sql: str,
         known: _Translation,
         bound: Bound,
-        context: _C,
+        context: C,
         translated: Mapping[tuple[int, int], str],
     ) -> Sequence[str]:
         """Return the parts of `sql`. A compiled predicate has none, so the rules translate it."""
@@ -474,7 +470,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         composed = excerpt(known.sql or "", 0, position, replacements)
         return composed.parts if composed == sql else [sql]
 
-    def _by_rules(self, predicate: Predicate, clause: _Clause, context: _C, values: Values) -> str:
+    def _by_rules(self, predicate: Predicate, clause: _Clause, context: C, values: Values) -> str:
         """Translate a predicate, and try to compile it unless it is new to this clause."""
         sql = self._translate_predicate(predicate.tree, clause.scope, context, values)
         predicate.is_expensive = len(sql) > 4 * MAX_INLINE_LENGTH
@@ -495,7 +491,7 @@ class CachingTranslator(ABC, Generic[_C, _R]):
         return sql
 
     def _add_translation(
-        self, query: _Query, context: _C, inputs: Hashable, count: int
+        self, query: _Query, context: C, inputs: Hashable, count: int
     ) -> _Translation:
         """Translate a query that has `count` conditions, and store the translation."""
         log, deferred = ReadLog(self._NOT_INPUTS), []

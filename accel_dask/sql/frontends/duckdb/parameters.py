@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Sequence, Set
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from sqlglot import exp
 
@@ -58,8 +58,6 @@ from accel_dask.sql.tree import (
     span_of,
     whole_chain,
 )
-
-_Located = TypeVar("_Located", Edit, ParameterMark, TableReference)
 
 _ORDERINGS: Final = (*BASIC_COMPARISONS, exp.Between)
 _COMPARISONS: Final = (*_ORDERINGS, exp.In, exp.Like, exp.ILike, exp.NullSafeEQ, exp.NullSafeNEQ)
@@ -216,7 +214,7 @@ def parameterized(parsed: ParsedQuery) -> ParsedQuery:
         if type(one) is exp.Select and KEYWORD in one.meta:
             one.meta[KEYWORD] += shifts[bisect_right(ends, one.meta[KEYWORD])]
 
-    def moved(one: _Located) -> _Located:
+    def moved[L: (Edit, ParameterMark, TableReference)](one: L) -> L:
         start, end = (at + shifts[bisect_right(ends, at)] for at in (one.start, one.end))
         return replace(one, start=start, end=end)
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from sqlglot import exp
 from sqlglot.helper import subclasses
@@ -22,9 +22,6 @@ from sqlglot.tokenizer_core import Token, TokenType
 from accel_dask.model.names import quoted
 from accel_dask.sql.frontends.duckdb.operators import OperatorParser
 from accel_dask.sql.tree import CALLED, SPAN, SPELLING, called, span_of
-
-_Node = TypeVar("_Node", bound=exp.Expr | None)
-_Expression = TypeVar("_Expression", bound=exp.Expr)
 
 _MODIFIERS: Final = frozenset([exp.IgnoreNulls, exp.Not, exp.RespectNulls])
 """Operators whose keyword can stand inside their operand, as in `first(x IGNORE NULLS)`."""
@@ -66,13 +63,13 @@ class SpanParser(OperatorParser):
         self.spans = self.spans or [(token.start, token.end + 1) for token in raw_tokens]
         return super().parse(raw_tokens, sql)
 
-    def _with_span(self, first: int, node: _Node) -> _Node:
+    def _with_span[N: exp.Expr | None](self, first: int, node: N) -> N:
         """Record that `node` extends from the token number `first` to the last consumed token."""
         if node is not None and first < self._index:
             node.meta[SPAN] = (self.spans[first][0], self.spans[self._index - 1][1])
         return node
 
-    def _with_spelling(self, first: int, node: _Node) -> _Node:
+    def _with_spelling[N: exp.Expr | None](self, first: int, node: N) -> N:
         """Record the tokens from the number `first` to the last consumed one for `node`."""
         if node is not None:
             tokens, sql = self._tokens[first : self._index], self.sql
@@ -80,17 +77,17 @@ class SpanParser(OperatorParser):
             node.meta[SPELLING] = tuple(words)
         return node
 
-    def _starting_at(self, start: int | None, node: _Node) -> _Node:
+    def _starting_at[N: exp.Expr | None](self, start: int | None, node: N) -> N:
         if node is not None and start is not None:
             node.meta[SPAN] = (start, self.spans[self._index - 1][1])
         return node
 
-    def expression(
+    def expression[E: exp.Expr](
         self,
-        instance: _Expression,
+        instance: E,
         token: Token | None = None,
         comments: list[str] | None = None,  # noqa: ARG002 - the tree keeps no comments
-    ) -> _Expression:
+    ) -> E:
         """Validate a new node, and record its span if it is a single token or an operator."""
         kind, last = type(instance), self._index - 1
         if token:

@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cache, partial
-from typing import Annotated, Any, Final, Generic, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 import pyarrow as pa
@@ -38,8 +38,6 @@ from flightsql_gateway.protocols.http.messages import (
     Statement,
 )
 from flightsql_gateway.protocols.http.provenance import provenance_of
-
-A = TypeVar("A")
 
 MAX_ROWS: Final = 1000
 MAX_BYTES: Final = 50_000
@@ -299,7 +297,7 @@ def _endpoint_advice(count: int, _max_rows: int) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Tool(Generic[A]):
+class Tool[A]:
     """A function that agents can call, with the types of its arguments and its result."""
 
     title: str

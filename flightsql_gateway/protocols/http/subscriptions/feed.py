@@ -10,7 +10,7 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Coroutine, Hashable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from anyio import CapacityLimiter, to_thread
 
@@ -27,8 +27,6 @@ from flightsql_gateway.protocols.http.subscriptions.evaluation import (
     UpdateTime,
 )
 from flightsql_gateway.protocols.http.subscriptions.snapshots import Snapshot
-
-T = TypeVar("T")
 
 _SILENT_RETRIES: Final = 3
 """How many times a tile is retried after a transient error before its subscribers see the error."""
@@ -259,7 +257,7 @@ class Feed:
                 return evaluation.failure(error)
         return outcome
 
-    def _start(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def _start[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

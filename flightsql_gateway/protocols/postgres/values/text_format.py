@@ -144,7 +144,7 @@ def _utc_offsets(instants: NDArray[Any], zone: str) -> NDArray[Any]:
         return np.array([one.total_seconds() if one else 0 for one in found], np.int64)
 
     days, day_of = np.unique(instants // _DAY * _DAY, return_inverse=True)
-    offsets = at(days)[day_of]
+    offsets: NDArray[Any] = at(days)[day_of]
     changes = offsets != at(days + _DAY)[day_of]
     offsets[changes] = at(instants[changes])
     return offsets

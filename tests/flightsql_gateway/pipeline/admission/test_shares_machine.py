@@ -288,7 +288,7 @@ class SharesMachine(RuleBasedStateMachine):
         transaction = self.late.pop(index % len(self.late))
         try:
             self.commit(transaction)
-        except (CommitConflict, AccelError):
+        except CommitConflict, AccelError:
             return
         self.check_running()
 

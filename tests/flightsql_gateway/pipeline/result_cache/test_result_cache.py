@@ -87,7 +87,7 @@ class Site:
         executor = self.world.serve(tenant, epochs, generation=self._epoch)
         for name, parts in datasets.items():
             epoch = self.epoch(name, self._epoch, tenant)
-            shards = tuple(map(with_bounds, epoch.shards, parts))
+            shards = tuple(map(with_bounds, epoch.shards, parts, strict=False))
             put_record(self.world.store, replace(epoch, shards=shards))
         self.world.wait_applied()
         return executor

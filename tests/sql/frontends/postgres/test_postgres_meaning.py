@@ -165,7 +165,7 @@ def test_every_signature_matches_postgresql_or_is_rejected(pair: Pair) -> None:
             try:
                 assert_same(pair, query(call))
                 compared += 1
-            except (psycopg.DataError, psycopg.ProgrammingError, psycopg.NotSupportedError):
+            except psycopg.DataError, psycopg.ProgrammingError, psycopg.NotSupportedError:
                 pass
             except AssertionError as error:
                 different.append(str(error))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from accel_dask.errors import ReadOnly, TextLimit
 from accel_dask.model.names import quoted
@@ -52,7 +52,6 @@ _SETTING_PHRASES: Final = {
     "schema": "search_path",
 }
 
-_T = TypeVar("_T")
 _QueryReader = Callable[[int], QueryText]
 """A function that parses the next query. Its argument is the offset at which the query starts."""
 
@@ -96,9 +95,9 @@ def _skip_query(tokens: Tokens) -> None:
         tokens.at += 1
 
 
-def _statements(
-    sql: str, read_query: Callable[[Tokens], _T]
-) -> tuple[tuple[Statement, ...], dict[str, _T]]:
+def _statements[T](
+    sql: str, read_query: Callable[[Tokens], T]
+) -> tuple[tuple[Statement, ...], dict[str, T]]:
     if len(sql) > MAX_TEXT:
         raise TextLimit(
             f"The SQL text has {len(sql):,} characters, which exceeds the limit of "

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator
 from enum import Enum
 from functools import cache
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import folded
@@ -21,8 +21,6 @@ from accel_dask.sql.lexer.rules import (
     comment_end,
     unquoted,
 )
-
-T = TypeVar("T")
 
 
 class Kind(Enum):
@@ -217,19 +215,19 @@ class Tokens:
             raise self.unexpected()
         return int(self.next(Kind.NUMBER))
 
-    def listed(self, item: Callable[[], T]) -> tuple[T, ...]:
+    def listed[T](self, item: Callable[[], T]) -> tuple[T, ...]:
         """Parse a non-empty, comma-separated list, calling `item` to parse each element."""
         items = [item()]
         while self.take(","):
             items.append(item())
         return tuple(items)
 
-    def enclosed(self, item: Callable[[], T]) -> tuple[T, ...]:
+    def enclosed[T](self, item: Callable[[], T]) -> tuple[T, ...]:
         """Parse a comma-separated list in parentheses."""
         self.expect("(")
         return self.closed(self.listed(item))
 
-    def closed(self, inside: T, by: str = ")") -> T:
+    def closed[T](self, inside: T, by: str = ")") -> T:
         """Consume the closing token, which is `)` by default, and return `inside` unchanged.
 
         `inside` is the result of parsing the enclosed text.

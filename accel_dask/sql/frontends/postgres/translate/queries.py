@@ -274,7 +274,7 @@ class _Queries:
             )
         for at in positions:
             sortable(rows.outputs[at - 1].value)
-        keys = listed(map(sort_key, map(str, positions), order))
+        keys = listed(map(sort_key, map(str, positions), order, strict=True))
         return replace(rows, sql=Sql("{} ORDER BY {}", rows.sql, keys)) if order else rows
 
 

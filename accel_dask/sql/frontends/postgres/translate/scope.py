@@ -231,7 +231,10 @@ def renamed(columns: Sequence[Output], names: Sequence[str]) -> tuple[Output, ..
             f"{len(names)} column aliases are specified, but the table has only {len(columns)} "
             "columns."
         )
-    return (*map(Output, names, (value for _, value in columns)), *columns[len(names) :])
+    return (
+        *map(Output, names, (value for _, value in columns), strict=False),
+        *columns[len(names) :],
+    )
 
 
 def select_list(values: Iterable[Value]) -> str:

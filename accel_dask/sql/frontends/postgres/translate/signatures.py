@@ -125,7 +125,7 @@ def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value
         signature
         for signature in candidates
         if len(signature.parameters) == len(kinds)
-        and all(map(_accepts, signature.parameters, kinds))
+        and all(map(_accepts, signature.parameters, kinds, strict=True))
     ]
     if not fitting:
         raise State.UNDEFINED_FUNCTION.error(

@@ -17,7 +17,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Sequence
 from functools import partial, wraps
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -29,8 +29,6 @@ from accel_dask.sql.frontends.cache.translations import (
     Values,
 )
 from accel_dask.sql.templates import SqlTemplate, marker
-
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 class _Step(NamedTuple):
@@ -137,7 +135,7 @@ def string_literal(text: str | Variable) -> str:
     return text.as_string() if isinstance(text, Variable) else string(text)
 
 
-def traceable(function: _F) -> _F:
+def traceable[F: Callable[..., Any]](function: F) -> F:
     """Let a pure function that turns a string into a constant `Value` accept a `Variable`."""
 
     @wraps(function)
@@ -146,7 +144,7 @@ def traceable(function: _F) -> _F:
             return text.derive(function, arguments)
         return function(text, *arguments)
 
-    return cast("_F", call)
+    return cast("F", call)
 
 
 def compile_by_tracing(translate: Callable[[Values], str], values: Values) -> Compiled:
