@@ -10,7 +10,7 @@ from types import FrameType, FunctionType
 from typing import Any, Final
 
 _CLIENT_PACKAGE: Final = __name__.rpartition(".")[0]
-TEMPORARY_REFCOUNT: Final = 3
+TEMPORARY_REFCOUNT: Final = 2
 """The value of `sys.getrefcount` for a temporary object, measured inside its `__setitem__`.
 
 An object is temporary if no variable refers to it.
@@ -63,14 +63,14 @@ def warn(text: str, category: type[Warning] = UserWarning) -> None:
     warnings.warn(text, category, stacklevel=level)
 
 
-def warn_if_chained(references: int) -> None:
+def warn_if_chained(references: int, target: object) -> None:
     """Warn about a chained assignment such as `df[name][mask] = value`, as pandas does.
 
-    `references` counts the references from user code to the modified object. A count of 0 means
-    that the object is temporary, so the assignment is lost. Python 3.14 and later omit local
-    variables from reference counts, so no warning is issued on those versions.
+    Call this function directly from `__setitem__`. `references` counts the references from user
+    code to `target`, the modified object. If there are none, the assignment is lost.
     """
-    if references <= 0 and sys.version_info < (3, 14):
+    # The interpreter borrows the reference of a local variable, so the count can omit it.
+    if references <= 0 and not any(one is target for one in sys._getframe(2).f_locals.values()):
         from pandas.errors import ChainedAssignmentError
 
         warn(

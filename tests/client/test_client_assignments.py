@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import itertools
 import operator
-import sys
 import warnings
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -249,5 +248,4 @@ def test_chained_assignment_warns_as_in_pandas(sides: Sides) -> None:
         df["i"].loc[df.g > 1] = 0
         column = df["i"]
         column[df.g > 1] = column.loc[df.g > 1] = df["i"] = df.loc[df.g > 1, "i"] = 0
-    expected = [pd.errors.ChainedAssignmentError] * 3 if sys.version_info < (3, 14) else []
-    assert [one.category for one in caught] == expected
+    assert [one.category for one in caught] == [pd.errors.ChainedAssignmentError] * 3

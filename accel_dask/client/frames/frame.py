@@ -311,7 +311,7 @@ class DataFrame(Aggregates, ColumnWise):
 
     def __setitem__(self, label: Any, value: Any) -> None:
         """Set a column of this frame. Frames already derived from this one do not change."""
-        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
+        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT, self)
         parts = label if isinstance(label, tuple) else (label,)
         if not all(map(is_label, parts)):
             raise refused_selection(self)

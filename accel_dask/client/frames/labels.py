@@ -58,7 +58,7 @@ class Loc(ReadOnlyAttributes):
         )
 
         # Do not count the two references that come from this indexer and from the call's argument.
-        warn_if_chained(sys.getrefcount(self._owner) - 2)
+        warn_if_chained(sys.getrefcount(self._owner) - 2, self._owner)
         owner = self._owner
         parts = [one(owner) if callable(one) else one for one in _parts(key)]
         if owner._is_series and len(parts) == 1:

@@ -680,7 +680,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         """Replace the values that a mask selects."""
         from accel_dask.client.frames.assignments import assign_rows
 
-        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
+        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT, self)
         assign_rows(self, key(self) if callable(key) else key, value)
 
     def __delitem__(self, key: Any) -> NoReturn:

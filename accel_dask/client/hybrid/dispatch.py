@@ -700,7 +700,7 @@ class Indexer:
 
     def __setitem__(self, key: Any, value: Any) -> None:
         # Do not count the two references that come from this indexer and from the argument.
-        warn_if_chained(sys.getrefcount(self._owner) - 2)
+        warn_if_chained(sys.getrefcount(self._owner) - 2, self._owner)
         indexer = partial(_indexer, self._kind, self._axis)
 
         def assign(owner: Any, at: Any, new: Any) -> None:
@@ -798,7 +798,7 @@ def intercept(cls: Any) -> None:  # noqa: C901 - one short function for each spe
             run(Call("setattr", setattr, (self, name, value), {}))
 
     def set_item(self: Any, key: Any, value: Any) -> None:
-        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
+        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT, self)
         if _is_hybrid(self):
             run(Call("setitem", operator.setitem, (self, key, value), {}))
         else:
