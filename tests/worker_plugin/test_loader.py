@@ -269,6 +269,8 @@ def test_empty_shard_loads(tmp_path: Path) -> None:
     order = order_for(tmp_path, sort_by=("n",), rows=0)
     manifest = load_shard(order)
     assert (manifest.rows, loaded(order)) == (0, [])
+    # The master regards a shard without statistics as not measured.
+    assert [one.name for one in manifest.stats] == [one.name for one in order.task.columns]
 
 
 # Position deletes

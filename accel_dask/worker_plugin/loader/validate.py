@@ -139,8 +139,8 @@ def distinct_values(
         return f"CASE WHEN TRY_CAST({stats}.has_no_null AS BOOLEAN) THEN {count} ELSE 1 END"
 
     estimates = ", ".join(map(estimate, columns))
-    found = connection.execute(f"SELECT {estimates} FROM main.data LIMIT 1").fetchall()  # noqa: S608
-    return tuple(count or 0 for row in found for count in row)
+    found = connection.execute(f"SELECT {estimates} FROM main.data LIMIT 1").fetchone()  # noqa: S608
+    return tuple(count or 0 for count in found or [0] * len(columns))
 
 
 def row_checksum(hash_xor: int, hash_sum: int) -> str:
