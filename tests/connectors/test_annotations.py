@@ -154,6 +154,7 @@ def test_filters_find_julian_dates_in_every_format(tmp_path: Path) -> None:
     ("kind", "metadata", "value", "named"),
     [
         ("string", {"__COLLATIONS": {"c": "spark.UTF8_LCASE"}}, "Bern", "UTF8_LCASE"),
+        ("string", {"__COLLATIONS": {"c": "icu.de.75.1"}}, "Bern", "icu.de"),
         (
             json.loads(spark_schema(("x", "string", {"__COLLATIONS": {"x": "icu.de"}}))),
             {},

@@ -353,7 +353,7 @@ def test_unparsable_partition_value_is_reported(tmp_path: Path) -> None:
     write_deltalake(tmp_path, pa.table({"n": [1], "d": [Decimal("12.50")]}), partition_by=["d"])
     log = tmp_path / "_delta_log/00000000000000000000.json"
     log.write_text(log.read_text().replace('"d":"12.50"', '"d":"12.5"'))
-    with pytest.raises(NotAcceleratable, match=r"'12\.5'.*partition"):
+    with pytest.raises(NotAcceleratable, match=r"12\.5.*partition column"):
         plan(tmp_path)
 
 

@@ -5,6 +5,7 @@ The library has these limitations:
 - It parses `commitInfo` strictly, although that field is free-form.
 - It fails if the checkpoint named in `_last_checkpoint` is missing.
 - It rejects a whole table if one column has an unknown type.
+- It rejects a whole table because of some collations, such as the default one.
 - It misreads some escaped characters.
 
 This module therefore reads commit times itself. It also writes a corrected local copy of the log
@@ -28,6 +29,8 @@ import pyarrow.parquet as pq
 from deltalake.exceptions import DeltaError
 from deltalake.schema import Schema
 from pyarrow.fs import FileSelector, FileSystem
+
+from accel_dask.model.datasets.spark_schema import COLLATIONS, RENAMED_COLLATIONS
 
 ORIGINAL_TYPE: Final = "accel.originalType"
 """The metadata key that stores a field's original type.
@@ -233,10 +236,12 @@ def _corrected_type(kind: Any, replaced: list[str]) -> Any:
 def _corrected_field(field: dict[str, Any]) -> dict[str, Any]:
     replaced: list[str] = []
     corrected = field | {"type": _corrected_type(field["type"], replaced)}
-    if not replaced:
-        return corrected
-    metadata = (field.get("metadata") or {}) | {ORIGINAL_TYPE: replaced[0]}
-    return corrected | {"nullable": True, "metadata": metadata}
+    metadata = dict(field.get("metadata") or {})
+    if COLLATIONS in metadata:
+        metadata[RENAMED_COLLATIONS] = metadata.pop(COLLATIONS)
+    if replaced:
+        metadata[ORIGINAL_TYPE], corrected["nullable"] = replaced[0], True
+    return corrected | {"metadata": metadata}
 
 
 @lru_cache(maxsize=256)

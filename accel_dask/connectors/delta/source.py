@@ -45,9 +45,13 @@ _TIMEOUTS: Final = MappingProxyType(
 _CAUSE: Final = re.compile(r"\s*\x1b\[31m↳\x1b\[0m\s*")
 """The separator that precedes the cause in an error message from `deltalake`."""
 _CORRECTABLE: Final = re.compile(
-    r"Unsupported Delta table type|_last_checkpoint|Invalid Checkpoint|Feature '"
+    r"Unsupported Delta table type|DataType .* is not supported|(?i:collations)"
+    r"|_last_checkpoint|Invalid Checkpoint|Feature '"
 )
 """Matches the `deltalake` errors that can be avoided by opening a corrected copy of the log."""
+_UNPARSABLE: Final = re.compile(r"Failed to (parse|cast partition) value")
+_NO_BUCKET: Final = re.compile(r"File not found: .*_delta_log/$")
+"""Matches a failed listing of the log. In an existing bucket, the listing would be empty."""
 _CATALOG_MANAGED: Final = re.compile(
     r"catalog[-_ ]?(managed|owned)|max_catalog_version", re.IGNORECASE
 )
@@ -223,11 +227,17 @@ class DeltaSource(SnapshotSource):
                     f"{self._where} cannot be read: {message}. Drop the unsupported feature "
                     "from the table."
                 ) from error
-            if "Failed to parse value" in message:  # e.g. Trino's 12.5 for a decimal(4, 2)
+            if _UNPARSABLE.search(message):  # e.g. Trino's 12.5 for a decimal(4, 2)
                 raise NotAcceleratable(
                     f"{self._where}: The deltalake library cannot parse a value in the table's "
                     f"log: {message}. The value probably belongs to a partition column. If so, "
                     "rewrite the table without partitioning by that column."
+                ) from error
+            if is_remote(self._path) and _NO_BUCKET.search(message):
+                bucket = "/".join(self._path.split("/", 3)[:3])
+                raise ConfigError(
+                    f"{self._dataset.dataset_id}: Bucket {bucket} does not exist. Check the path "
+                    "and the endpoint."
                 ) from error
             if is_remote(self._path):
                 with errors_prefixed(self._dataset):

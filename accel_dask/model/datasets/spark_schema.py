@@ -16,6 +16,10 @@ from typing import Any, Final
 
 SPARK_SCHEMA: Final = b"org.apache.spark.sql.parquet.row.metadata"
 """The key under which Spark stores its schema in a Parquet footer."""
+COLLATIONS: Final = "__COLLATIONS"
+"""The key of a field's metadata that maps the paths of its strings to their collations."""
+RENAMED_COLLATIONS: Final = "accel.collations"
+"""The same key in the corrected copy of a Delta Lake log, where `deltalake` ignores it."""
 _CHAR: Final = re.compile(r"\bchar\(\d+\)", re.IGNORECASE)
 _BINARY: Final = re.compile(r"(spark\.)?UTF8_BINARY(\.[\d.]+)?", re.IGNORECASE)
 
@@ -57,7 +61,8 @@ def _declared_type(field: Mapping[str, Any]) -> str:
 
 
 def _collations(field: Mapping[str, Any]) -> Iterator[str]:
-    for name in (field.get("metadata") or {}).get("__COLLATIONS", {}).values():
+    metadata = field.get("metadata") or {}
+    for name in (metadata.get(COLLATIONS) or metadata.get(RENAMED_COLLATIONS, {})).values():
         if not _BINARY.fullmatch(name):
             yield f"has the collation {name}, but strings are compared byte by byte here"
 
