@@ -201,7 +201,8 @@ def _read(
                 shape = "with multiple dimensions" if "][" in found else f"with the bounds {found}"
                 remedy = "select to_jsonb({0}) or ARRAY(SELECT unnest({0}))"
                 raise unsupported_value(column, f"an array {shape}", remedy)
-        yield batch_of(columns, list(map(_exact, columns, batch.columns, strict=True)))
+        values = batch.columns[: len(columns)]
+        yield batch_of(columns, list(map(_exact, columns, values, strict=True)))
     cursor.execute("ROLLBACK")  # release the locks before the files are written
 
 
