@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NoReturn
 
 from sqlglot import exp
+from sqlglot.errors import UnsupportedError
 
 from accel_dask.errors import NotPortable
 
@@ -23,7 +24,10 @@ def refuse(construct: str, because: str = "") -> NoReturn:
 
 def describe(node: exp.Expr) -> str:
     """Return the SQL of `node`, shortened for an error message."""
-    return node.sql(dialect="duckdb")[:120]
+    try:
+        return node.sql(dialect="duckdb")[:120]
+    except UnsupportedError:  # sqlglot raises this instead of RecursionError.
+        return f"a deeply nested {node.key.upper()}"
 
 
 def check_arguments(node: exp.Expr, *known: str) -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from dataclasses import dataclass
+from typing import Final, Self
 
 from sqlglot import exp
 
@@ -15,10 +16,24 @@ CTE: Final = "cte"
 """The `meta` key that stores the CTE to which a table node refers."""
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class _Reference:
+    """A reference to a CTE that `Expr.copy` does not follow.
+
+    sqlglot copies the values in `meta`. If each CTE of a chain reads the previous one twice, that
+    would take exponential time.
+    """
+
+    cte: exp.CTE
+
+    def __deepcopy__(self, _memo: object) -> Self:
+        return self
+
+
 def cte_of(table: exp.Table) -> exp.CTE | None:
     """Return the CTE that `table` refers to, or None for a dataset. Call `find_ctes` first."""
-    found: exp.CTE | None = table.meta.get(CTE)
-    return found
+    found: _Reference | None = table.meta.get(CTE)
+    return None if found is None else found.cte
 
 
 def is_recursive(cte: exp.Expr) -> bool:
@@ -64,13 +79,13 @@ def find_ctes(tree: exp.Expr) -> None:
             )
             pending += [(child, visible) for child in others]
         if isinstance(node, exp.Table) and not node.db and folded(node.name) in visible:
-            node.meta[CTE] = visible[folded(node.name)]
-            if cte_of(node) is None:
+            if (found := visible[folded(node.name)]) is None:
                 raise UnsupportedQuery(
                     f"The recursive CTE {node.name} cannot refer to itself in the SELECT that "
                     "comes before its UNION. If you meant a table of the same name, rename the "
                     "CTE."
                 )
+            node.meta[CTE] = _Reference(found)
         pending += [(child, visible) for child in node.iter_expressions() if child is not with_]
 
 

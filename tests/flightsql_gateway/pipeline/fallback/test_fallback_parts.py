@@ -13,6 +13,7 @@ import pyarrow as pa
 import pytest
 from memory_store import MemoryStore
 from olap_world import TENANT, compile_sql
+from sqlglot import exp
 
 from accel_dask import admin
 from accel_dask.connectors.olap.conform import conform_batch, conform_rows
@@ -44,6 +45,7 @@ from accel_dask.model.fair_slots import Capacity
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.sql.fallback.dialects import DIALECTS
 from accel_dask.sql.fallback.from_clause import Table
+from accel_dask.sql.fallback.refusals import describe
 from accel_dask.sql.fallback.write import EngineTable
 from flightsql_gateway.pipeline.fallback.breaker import FAILURES, Breaker
 from flightsql_gateway.pipeline.fallback.governor import Fallback
@@ -255,6 +257,20 @@ def test_unverified_constructs_are_rejected(sql: str) -> None:
     with pytest.raises(AccelError) as refused:
         compile_sql(sql, {"fact": FACT})
     assert refused.value.code in {"NOT_PORTABLE", "UNSUPPORTED_QUERY", "INVALID_QUERY"}
+
+
+def test_refusal_quotes_a_chain_of_ctes_without_expanding_it() -> None:
+    chain = (f"c{n + 1} AS (FROM c{n} UNION ALL FROM c{n})" for n in range(40))
+    sql = f"WITH RECURSIVE c0 AS (FROM fact), {', '.join(chain)} SELECT id FROM c0"
+    with pytest.raises(AccelError, match=r"WITH RECURSIVE c0 .* recursive option"):
+        compile_sql(sql, {"fact": FACT})
+
+
+def test_refusal_names_an_expression_that_is_too_deep_to_print() -> None:
+    node: exp.Expr = exp.column("id")
+    for _ in range(2000):
+        node = exp.Paren(this=node)
+    assert describe(node) == "a deeply nested PAREN"
 
 
 @pytest.mark.parametrize(
