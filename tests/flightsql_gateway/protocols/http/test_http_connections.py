@@ -137,7 +137,7 @@ def test_endless_header_is_refused(world: World) -> None:
 
 def test_pipelined_requests_are_answered_in_order(world: World) -> None:
     requests = b"".join(request({"sql": f"SELECT {number}"}) for number in (7, 8))
-    last = b"GET /v1/version HTTP/1.1\r\nConnection: close\r\n\r\n"
+    last = b"GET /v1/version HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
     received = read_until_closed(sending(world, requests + last))
     assert 0 < received.find(b"[[7]]") < received.find(b"[[8]]") < received.find(b'"version"')
 
