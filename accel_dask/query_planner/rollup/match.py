@@ -546,7 +546,9 @@ class RollupMatch:
                 nodes.append(condition)
         for node in nodes:
             self._check_inside(node, fact)
-            (start, end), edits = self._span(node), self.computed.edits()
+        edits = self.computed.edits() if nodes else ()
+        for node in nodes:
+            start, end = self._span(node)
             # A dimension can have replaced the whole CASE.
             if not any(edit.start < start < edit.end for edit in edits):
                 periods[id(node)] = Sql("({})", self._text.cut(start, end, edits))
