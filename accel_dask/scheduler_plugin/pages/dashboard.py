@@ -55,7 +55,7 @@ def build_dashboard(scheduler: Any) -> None:
     for earlier in [one for one in web.applications if isinstance(one, BokehTornado)]:
         prefix = earlier.prefix
         web.applications.remove(earlier)
-        earlier.stop()
+        earlier.stop(wait=False)  # Bokeh cannot wait on the loop that calls it.
     connect(web, scheduler.http_server, scheduler, prefix)
 
 
