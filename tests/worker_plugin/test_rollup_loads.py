@@ -229,7 +229,7 @@ def test_a_rollup_that_does_not_add_up_is_rejected(
     [
         ("r: nope; count(*)", "'nope'"),
         ("r: Dya; count(*)", "did you mean 'Day'"),
-        ("r: tags; count(*)", "column tags .* VARCHAR\\[\\]"),
+        ("r: ratios; count(*)", "column ratios .* DOUBLE\\[\\]"),
         ("r: date_trunc('day', s); count(*)", "grains.*: none"),
         ("r: date_trunc('hour', day); count(*)", "grains.*: week, month, quarter, year"),
         ("r: s; sum(s)", "sum\\(s\\) .*column s .* VARCHAR"),
@@ -238,8 +238,9 @@ def test_a_rollup_that_does_not_add_up_is_rejected(
     ],
 )
 def test_unusable_rollup_column_is_named(text: str, why: str) -> None:
+    columns = (*COLUMNS, Column(name="ratios", type="DOUBLE[]"))
     with pytest.raises(SchemaUnsupported, match=why) as failed:
-        rollup_table(TRIPS, parse_rollup(text), COLUMNS)
+        rollup_table(TRIPS, parse_rollup(text), columns)
     assert "acme.trips" in str(failed.value)
     assert "'r'" in str(failed.value)
 
