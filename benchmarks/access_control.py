@@ -102,7 +102,7 @@ def add_customers(cluster: LocalAccelCluster) -> None:
 def token_of(customer: int) -> str:
     now = int(time.time())
     claims = {"iss": "portal", "aud": ACME, "sub": f"customer-{customer}", "id": customer}
-    return jwt.encode(claims | {"iat": now, "exp": now + 3000}, KEY, "EdDSA")
+    return jwt.encode(claims | {"iat": now, "exp": now + 3000}, jwt.Key.load(KEY, "EdDSA"))
 
 
 def postgres(cluster: LocalAccelCluster, user: str, token: str) -> psycopg.Connection[Any]:

@@ -174,8 +174,7 @@ class WebTokens:
                 with suppress(jwt.InvalidSignatureError):
                     return key, jwt.decode(
                         token,
-                        key.key,
-                        key.algorithms,
+                        jwt.Key.load(key.key, header["alg"]),
                         options=_CHECKS,
                         issuer=provider.issuer,
                         audience=provider.audience,

@@ -44,7 +44,9 @@ class Signer:
 
     def token(self, **changes: Any) -> str:
         payload = json.dumps(self.claims(**changes)).encode()
-        return jwt.api_jws.encode(payload, self.key, "ES256", {"kid": self.key_id})
+        return jwt.api_jws.encode(
+            payload, jwt.Key.load(self.key, "ES256"), headers={"kid": self.key_id}
+        )
 
     def provider(self, **changes: Any) -> IdentityProvider:
         """Return the record of an application with this key, whose users are readers of `acme`."""

@@ -64,7 +64,7 @@ class Backend:
             "exp": now + TOKEN_SECONDS,
             "carrier": carrier,  # The row policy is `carrier = claim('carrier')`.
         }
-        return jwt.encode(claims, self.key, "EdDSA")
+        return jwt.encode(claims, jwt.Key.load(self.key, "EdDSA"))
 
     def application(self) -> Starlette:
         """Return the ASGI application."""

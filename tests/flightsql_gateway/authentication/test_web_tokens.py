@@ -183,7 +183,7 @@ def test_rsa_and_ed25519_keys_are_supported() -> None:
     }
     gateway = Gateway(APP.provider(public_keys=tuple(map(pem_of, keys.values()))))
     for algorithm, key in keys.items():
-        assert not gateway.rejects(jwt.encode(APP.claims(), key, algorithm))
+        assert not gateway.rejects(jwt.encode(APP.claims(), jwt.Key.load(key, algorithm)))
 
 
 def test_key_set_yields_only_public_signature_keys() -> None:
