@@ -72,7 +72,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
         env=os.environ | {"PYTHONPATH": f"web:{work / 'tools'}"},
         check=True,
     )
-    done = build_wheel(next(work.glob("*.tar.gz")), work, "v22.0.0")
+    done = build_wheel(next(work.glob("*.tar.gz")), work, "v26.0.0")
     assert done.returncode == 0, done.stdout
     return next(work.glob("*.whl"))
 
@@ -168,8 +168,8 @@ def test_console_is_built_even_if_node_is_too_old(tmp_path: Path) -> None:
 
 def test_failed_web_build_can_be_skipped(tmp_path: Path) -> None:
     source = copy_source(tmp_path / "source")
-    failed = build_wheel(source, tmp_path, "v22.0.0")
+    failed = build_wheel(source, tmp_path, "v26.0.0")
     assert failed.returncode != 0
     assert "ACCEL_SKIP_WEB=1" in failed.stdout
-    skipped = build_wheel(source, tmp_path, "v22.0.0", ACCEL_SKIP_WEB="1")
+    skipped = build_wheel(source, tmp_path, "v26.0.0", ACCEL_SKIP_WEB="1")
     assert skipped.returncode == 0, skipped.stdout
