@@ -28,6 +28,7 @@ from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.logs import configure_logging
 from accel_dask.system.reloading import reload_on_sighup
 from accel_dask.system.speedups import Speedup, is_on
+from accel_dask.system.tls_errors import isolate_tls_errors
 from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.pipeline.requests.interpreter import FullCollections
 
@@ -88,6 +89,7 @@ def main(arguments: list[str] | None = None) -> int:
     # Flight sends the traceback of a handler's exception to the client, so suppress tracebacks.
     sys.tracebacklimit = 0
     disable_huge_pages()
+    isolate_tls_errors()
     if is_on(Speedup.SHORT_SWITCHES):
         # Many threads need the GIL for only a few microseconds each.
         sys.setswitchinterval(0.0005)

@@ -26,6 +26,7 @@ from accel_dask.system.dask_defaults import (
 from accel_dask.system.heap import share_one_arena
 from accel_dask.system.logs import configure_logging_in_dask
 from accel_dask.system.priority import run_at_low_priority, skip_final_gc
+from accel_dask.system.tls_errors import isolate_tls_errors
 
 logger = logging.getLogger(__name__)
 
@@ -48,6 +49,7 @@ def _build_dashboard(scheduler: Any) -> None:
 # This must run at import time, because Dask builds its logs and web pages right after importing its
 # preloads.
 set_dask_defaults()
+isolate_tls_errors()
 _set_up_pages()
 
 

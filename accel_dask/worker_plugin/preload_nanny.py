@@ -14,12 +14,14 @@ from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_defaults import set_dask_defaults
 from accel_dask.system.heap import share_one_arena
 from accel_dask.system.priority import skip_final_gc
+from accel_dask.system.tls_errors import isolate_tls_errors
 from accel_dask.worker_plugin.plugin import HostNanny, set_up_nanny, tear_down_nanny
 
 logger = logging.getLogger(__name__)
 
 # This must run on import: the nanny copies the configuration for its worker before `dask_setup`.
 set_dask_defaults()
+isolate_tls_errors()
 
 
 async def dask_setup(nanny: HostNanny) -> None:

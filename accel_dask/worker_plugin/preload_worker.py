@@ -23,6 +23,7 @@ from accel_dask.system.dask_certificates import reload_dask_certificates
 from accel_dask.system.dask_defaults import FORGET_MS, forget_task_keys, slow_down_timers
 from accel_dask.system.logs import configure_logging_in_dask, inherited_log_settings
 from accel_dask.system.priority import skip_final_gc
+from accel_dask.system.tls_errors import isolate_tls_errors
 from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority
 
 logger = logging.getLogger(__name__)
@@ -79,3 +80,7 @@ async def _call_host(worker: Any, handler: str, **message: Any) -> bytes:
         raise error_class(response["code"])(response["message"])
     ok: bytes = response["ok"]
     return ok
+
+
+# This must run at import time, before the worker opens its connections.
+isolate_tls_errors()
