@@ -6,6 +6,7 @@
              relative to DuckDB in this process
     rollup   one tile from a daily rollup, relative to DuckDB's scan of TPC-H's sorted `lineitem`
     viewers  the viewers per second of a mixed load, relative to ClickHouse (chdb) and plain DuckDB
+    neighbor another tenant's p99 beside the load of `viewers`, relative to that on an idle cluster
     unique   lone queries that nothing can help, relative to a cluster with reuse off
     tile     64 pgbench clients on one tile, relative to an asyncio server that returns fixed bytes
     periods  periods that were never queried before, relative to DuckDB in this process, and the
@@ -22,6 +23,7 @@ from __future__ import annotations
 import argparse
 import itertools
 import math
+import os
 import queue
 import random
 import re
@@ -32,9 +34,9 @@ import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import date, timedelta
 from functools import partial
@@ -45,14 +47,14 @@ sys.path.append(str(Path(__file__).resolve().parent.parent / "tests" / "support"
 
 import duckdb
 from dashboard_load import servers, throughput, workload
-from dashboard_load.client import Pools, Request, Run, connect, fetch, wrong_results
+from dashboard_load.client import Pools, Request, Run, connect, error_of, fetch, wrong_results
 from dashboard_load.data import DAY, END, SORT_KEYS, START, Change, Source, generate, open_source
 from dashboard_load.database import Database, preload
 from dashboard_load.pages import COMPARISONS, PAGE, VARIATIONS, new_pages
 from dashboard_load.report import Measurement, check_sample, is_right, note, p99, report
 from dashboard_load.schemas import SCHEMAS, converted
 from dashboard_load.servers import TENANT, Accel
-from dashboard_load.workload import TILES, ZONES, Page, Period, Query, Statement
+from dashboard_load.workload import TENANTS, TILES, ZONES, Page, Period, Query, Statement
 from tpch_data import tpch_directory
 
 from accel_dask.demo.without_reuse import WITHOUT_REUSE
@@ -346,6 +348,10 @@ def periods(options: argparse.Namespace) -> Iterator[Measurement]:
     yield Measurement("wrong or failed results", wrong, at_most=0)
 
 
+def arrivals(rate: float, seconds: float, seed: str, days: int) -> list[Page]:
+    return workload.days_earlier(workload.realistic_load(rate, seconds, seed, END), days)
+
+
 def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
     """Measure each server's capacity, and then its latency for random arrivals at half that rate.
 
@@ -360,9 +366,6 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
         f"A batch has {options.viewers} viewers, {pages} dashboards and {len(queries)} queries, "
         f"of which {1 - len(set(queries)) / len(queries):.0%} repeat an earlier one."
     )
-
-    def arrivals(rate: float, seconds: float, seed: str, days: int) -> list[Page]:
-        return workload.days_earlier(workload.realistic_load(rate, seconds, seed, END), days)
 
     caches = not options.no_cache
     variant = ", no caches" * options.no_cache + ", outliers" * options.outliers
@@ -387,6 +390,51 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
                     f"{rate:.2f} viewers/s (p99 {p99(taken):.2f} s)"
                 )
                 yield Measurement(label, statistics.mean(s < MAX_LATENCY_SECONDS for s in taken))
+
+
+def quiet_tenant(uri: str, seconds: float, seed: str) -> list[float]:
+    """Send 30 short queries a second at random times, and return their latencies in ms."""
+    with suppress(PermissionError):  # This approximates a client on another machine.
+        os.setpriority(os.PRIO_PROCESS, 0, -10)
+    rng, due, pages = random.Random(seed), 0.0, []
+    while (due := due + rng.expovariate(30)) < seconds:
+        query = Query(rng.choice(PAGE[:4]), workload.arbitrary_period(rng, 1, 2))
+        pages.append(Page(due, "", (query,)))
+    with closing(Pools(uri, workload.POSTGRES, 8)) as pools:
+        requests = pools.run(pools.prepare(pages), patience=math.inf).requests
+    # The client's timer has a resolution of 1 ms, so the times start when a query is sent.
+    assert not any(error_of(one.response) for one in requests)
+    return [1000 * (one.received_at - one.sent_at) for one in requests]
+
+
+def neighbor(options: argparse.Namespace) -> Iterator[Measurement]:
+    """Alternate between an idle cluster and one that a tenant's viewers saturate."""
+    database, seconds = generate(options.data, options.rows), options.seconds or 10
+    visits, days = workload.whole_visits(options.viewers, options.seed), itertools.count()
+    alone, beside = list[float](), list[float]()
+    with (
+        servers.accel(database) as server,
+        closing(Pools(server.uri, server.dialect, 64)) as pools,
+        ProcessPoolExecutor(1) as client,
+    ):
+        uri = servers.add_tenant(server.cluster, TENANTS[1], database)[0]
+
+        def load(until: Callable[[], bool]) -> None:
+            while not until():
+                pages = workload.days_earlier(visits, 2 + next(days) % 240)
+                pools.run(pools.prepare(pages), until=until, concurrency=4)
+
+        def measure(seed: str, *, is_busy: bool) -> list[float]:
+            latencies = client.submit(quiet_tenant, uri, seconds, seed)
+            load(lambda: latencies.done() or not is_busy)
+            return latencies.result()
+
+        server.warm_up(lambda n: measure(f"warm-up {n}", is_busy=True), options.learn_seconds)
+        for number in range(3 * options.rounds):
+            alone += measure(f"alone {number}", is_busy=False)
+            beside += measure(f"beside {number}", is_busy=True)
+    yield ratio("median ms / on an idle cluster", *map(statistics.median, (beside, alone)))
+    yield ratio(f"p99 of {len(beside)} queries / on an idle cluster", p99(beside), p99(alone), 1.3)
 
 
 def change_and_publish(server: Accel, source: Source) -> Change:
@@ -481,7 +529,7 @@ def unique(options: argparse.Namespace) -> Iterator[Measurement]:
 
 
 PARTS: Final = {
-    one.__name__: one for one in (page, rollup, viewers, unique, tile, periods, publish)
+    one.__name__: one for one in (page, rollup, viewers, neighbor, unique, tile, periods, publish)
 }
 
 

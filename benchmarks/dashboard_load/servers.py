@@ -173,13 +173,11 @@ class Accel(Server):
         note(f"The warm-up ended after {time.monotonic() - started:.0f} s, when {outcome}.")
 
 
-@contextmanager
-def accel(database: Database, environment: Mapping[str, str] | None = None) -> Iterator[Accel]:
-    """Start a cluster without declared rollups.
+def add_tenant(cluster: LocalAccelCluster, name: str, database: Database) -> tuple[str, str]:
+    """Create a tenant with the tables of `database`, and return its PostgreSQL URI and its token.
 
     The other servers have no limits on memory, logins or waiting, so these quotas are raised.
     """
-    started = time.monotonic()
     files = [(database.directory / table).rglob("*.parquet") for table in database.sort_keys]
     size = sum(file.stat().st_size for file in itertools.chain(*files))
     quota = Quota(
@@ -190,23 +188,30 @@ def accel(database: Database, environment: Mapping[str, str] | None = None) -> I
         queue_wait_ms=30_000,
         deadline_ms=60_000,
     )
+    token = cluster.create_tenant(name, quota)
+    for table, key in database.sort_keys.items():
+        path = str(database.directory.absolute() / table)
+        source = SourceSpec(connector="parquet", options=(("path", path),))
+        cluster.create_dataset(
+            Dataset(tenant=TenantId(name), name=table, source=source, sort_by=(key,))
+        )
+    with ThreadPoolExecutor(len(database.sort_keys)) as threads:
+        publish = partial(cluster.publish, name, timeout_seconds=_LOAD_SECONDS)
+        list(threads.map(publish, database.sort_keys))
+    address = cluster.protocol_urls["postgres"].partition("//")[2]
+    return f"postgresql://{name}:{token}@{address}/accel", token
+
+
+@contextmanager
+def accel(database: Database, environment: Mapping[str, str] | None = None) -> Iterator[Accel]:
+    """Start a cluster without declared rollups."""
+    started = time.monotonic()
     with (
         mock.patch.dict(os.environ, environment or {}),
         LocalAccelCluster(LocalOptions(postgres=True)) as cluster,
     ):
-        token = cluster.create_tenant(TENANT, quota)
-        for table, key in database.sort_keys.items():
-            path = str(database.directory.absolute() / table)
-            source = SourceSpec(connector="parquet", options=(("path", path),))
-            cluster.create_dataset(
-                Dataset(tenant=TenantId(TENANT), name=table, source=source, sort_by=(key,))
-            )
-        with ThreadPoolExecutor(len(database.sort_keys)) as threads:
-            publish = partial(cluster.publish, TENANT, timeout_seconds=_LOAD_SECONDS)
-            list(threads.map(publish, database.sort_keys))
+        uri, token = add_tenant(cluster, TENANT, database)
         note(f"accel-dask started and loaded the tables in {time.monotonic() - started:.0f} s.")
-        address = cluster.protocol_urls["postgres"].partition("//")[2]
-        uri = f"postgresql://{TENANT}:{token}@{address}/accel"
         pids = [*cluster.pids().values(), *cluster.etcd.pids()]
         yield Accel("accel-dask", uri, POSTGRES, pids, cluster, token)
 

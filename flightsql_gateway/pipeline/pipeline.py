@@ -55,6 +55,7 @@ from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, Name
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.requests.run_lock import RunLock, Turn, unlocked
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.lookup import NOT_CACHED, Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
@@ -104,10 +105,10 @@ class PipelineParts:
 class Pipeline:
     """Runs the statements of all protocols. Thread-safe.
 
-    A statement runs on the caller's thread from start to finish. In every method, `is_cancelled`
-    reports whether the client has canceled the statement or disconnected. If a statement fails with
-    an AccelError, the pipeline writes a receipt. The receipt contains the client's original SQL
-    text.
+    A statement runs on the caller's thread from start to finish, and holds its tenant's `RunLock`
+    except while it waits or compiles. In every method, `is_cancelled` reports whether the client
+    has canceled the statement or disconnected. If a statement fails with an AccelError, the
+    pipeline writes a receipt. The receipt contains the client's original SQL text.
     """
 
     def __init__(self, parts: PipelineParts) -> None:
@@ -151,6 +152,7 @@ class Pipeline:
         self.step_rates: Final = UserRates(tenants, counts_steps=True)
         self.named_calls: Final = NamedQueries()
         self._descriptions = Descriptions(self.planner, self.results, self.advice, self.run)
+        self._run_locks = TenantLocal(tenants, lambda _: RunLock())
         self._parts = parts
 
     def run(
@@ -174,7 +176,7 @@ class Pipeline:
         query = request if isinstance(request, Query) else self.translate(request, is_cancelled)[0]
         if query.explain == "EXPLAIN ANALYZE" and not query.describe_only:
             return self._analyze(query, is_cancelled, kept_slot)
-        with self._start(query, is_cancelled) as running:
+        with self._start(query, is_cancelled) as running, self._turn(query.principal):
             running.kept_slot = kept_slot
             if query.catalog is not None:
                 return running.result(self._query_catalog(running, query.catalog))
@@ -204,8 +206,9 @@ class Pipeline:
             table = self.routing.current()
             if query.catalog is not None or query.explain:
                 return None
-            query = self.authorize(query, is_cancelled)
-            plan = self.planner.plan(query, None, table, is_cancelled=is_cancelled)
+            with self._turn(query.principal):
+                query = self.authorize(query, is_cancelled)
+                plan = self.planner.plan(query, None, table, is_cancelled=is_cancelled)
         except AccelError:
             return None
         if not plan.datasets or len(plan.parameters) != query.parameter_count:
@@ -225,10 +228,12 @@ class Pipeline:
         Raises:
             AccelError: If the statement is invalid or not supported.
         """
+        started = time.monotonic()
         try:
             if request.options.is_rate_limited:
                 self.count_step(request.principal)
-            return self.translation.translate(request, is_cancelled)
+            with self._turn(request.principal):
+                return self.translation.translate(request, is_cancelled, started)
         except AccelError as error:
             self.record_error(request.principal, request.dialect.name, request.text, error)
             raise
@@ -285,7 +290,7 @@ class Pipeline:
         self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]
     ) -> Description:
         """Return the schema of a statement's result; see `Descriptions.describe`."""
-        with self.prepared(request, is_cancelled) as query:
+        with self._turn(request.principal), self.prepared(request, is_cancelled) as query:
             return self._descriptions.describe(query, is_cancelled)
 
     def issue_ticket(self, request: Request[Any]) -> tuple[QueryPlan, bytes]:
@@ -341,6 +346,9 @@ class Pipeline:
         except AccelError as error:
             self.record_error(principal, dialect, text, error)
             raise
+
+    def _turn(self, principal: Principal) -> Turn:
+        return Turn(self._run_locks[principal.tenant], principal.user)
 
     # The stages of `run`
 
@@ -403,7 +411,8 @@ class Pipeline:
                     raise
             else:
                 return running.result(stream)  # Closing it frees the slot and logs the query.
-        return running.result(self._fall_back(running, fallback))
+        with unlocked():
+            return running.result(self._fall_back(running, fallback))
 
     def _check_without_data(self, query: Query, is_cancelled: Callable[[], bool]) -> None:
         """Raise an error if a restricted user's failed statement is also invalid on empty tables.
@@ -542,10 +551,11 @@ class Pipeline:
         table = self.access.visible(query.principal, running.table, pins, query.transaction)
         self._admit(running)
         parts, scope = self._parts, running.scope
-        if (statement := system_statement(query.sql, tenant)) is not None:
-            rows, parameter_count = parts.system_tables.execute(query, statement, scope)
-        else:
-            rows, parameter_count = parts.catalogs.execute(query, flavor, table, scope)
+        with unlocked():
+            if (statement := system_statement(query.sql, tenant)) is not None:
+                rows, parameter_count = parts.system_tables.execute(query, statement, scope)
+            else:
+                rows, parameter_count = parts.catalogs.execute(query, flavor, table, scope)
         running.release_slot()
         plan = local_plan(query.sql, tenant, running.quota, "catalog", rows.num_rows)
         return LocalStream(replace(plan, parameters=("",) * parameter_count), rows)

@@ -75,6 +75,7 @@ def running_attack(site: DrillSite, attack: Attack, seconds: float) -> Iterator[
         clients, shape, statements = {
             Attack.HEAVY: (8, Shape.CLOSED, HEAVY),
             Attack.MEMORY: (8, Shape.CLOSED, HOGS),
+            Attack.DASHBOARDS: (32, Shape.CLOSED, DASHBOARD),
             Attack.FLOOD: (64, Shape.FLOOD, LOOKUPS),
             Attack.STATEMENTS: (8, Shape.CLOSED, HUGE_STATEMENTS),
             Attack.RESULTS: (8, Shape.CLOSED, HUGE_RESULTS),

@@ -12,6 +12,7 @@ class Attack(StrEnum):
 
     HEAVY = "heavy"
     MEMORY = "memory"
+    DASHBOARDS = "dashboards"
     FLOOD = "flood"
     STATEMENTS = "statements"
     RESULTS = "results"
@@ -24,6 +25,7 @@ class Attack(StrEnum):
         return {
             Attack.HEAVY: "8 clients running heavy scans and joins",
             Attack.MEMORY: "8 clients running queries that exceed the memory limit",
+            Attack.DASHBOARDS: "32 clients running short dashboard queries without pause",
             Attack.FLOOD: "64 clients reconnecting for every query",
             Attack.STATEMENTS: "8 clients sending statements of 40 KB that must all be parsed",
             Attack.RESULTS: "8 clients reading results of 100,000 rows",

@@ -35,6 +35,7 @@ from flightsql_gateway.pipeline.admission.fair_queue import (
     UsersElsewhere,
 )
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
+from flightsql_gateway.pipeline.requests.run_lock import unlocked
 
 _MIN_RETRY_MS: Final = 50
 _MAX_RETRY_MS: Final = 60_000
@@ -90,7 +91,8 @@ class Slot:
     def wait(self, seconds: float) -> bool:
         """Return whether `wake` is called within `seconds`."""
         try:
-            self.wakeups.get(timeout=seconds)
+            with unlocked():
+                self.wakeups.get(timeout=seconds)
         except Empty:
             return False
         return True

@@ -36,6 +36,7 @@ from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 from flightsql_gateway.pipeline.execution.streams import POLL_SECONDS, ExecutorStream
 from flightsql_gateway.pipeline.execution.tickets import ticket_of
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
+from flightsql_gateway.pipeline.requests.run_lock import unlocked
 from flightsql_gateway.routing.cache import RoutingCache
 
 log = logging.getLogger(__name__)
@@ -116,7 +117,8 @@ class Execution:
                     raise
                 log.info("Query %s is waiting for an executor: %s", order.query_id, error)
                 last_error = error
-            self._routing.wait_newer(table, pause)
+            with unlocked():
+                self._routing.wait_newer(table, pause)
             if time.monotonic() >= give_up_at:  # This error is more useful than DeadlineExceeded.
                 raise last_error
             scope.remaining()
@@ -213,7 +215,9 @@ class _Run:
         poller = select.poll()
         for descriptor in self._open:
             poller.register(descriptor, select.POLLIN)
-        for descriptor, _ in poller.poll(POLL_SECONDS * 1000):
+        with unlocked():
+            events = poller.poll(POLL_SECONDS * 1000)
+        for descriptor, _ in events:
             stream = self._open[descriptor]
             try:
                 if stream.has_started():

@@ -16,6 +16,7 @@ from accel_dask.wire.frames import Frame
 from accel_dask.wire.results import Incoming
 from accel_dask.wire.ticket_calls import LOST_SECONDS
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
+from flightsql_gateway.pipeline.requests.run_lock import unlocked
 
 log = logging.getLogger(__name__)
 
@@ -82,7 +83,9 @@ class ExecutorStream(Incoming):
         self._heard_at = time.monotonic()
         try:
             while (found := self.call.poll()) is None:
-                if not self.call.wait(POLL_SECONDS) and self.silent_seconds() > LOST_SECONDS:
+                with unlocked():
+                    is_readable = self.call.wait(POLL_SECONDS)
+                if not is_readable and self.silent_seconds() > LOST_SECONDS:
                     break
             else:
                 return self.take(found)

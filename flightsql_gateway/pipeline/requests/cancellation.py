@@ -22,6 +22,7 @@ from msgspec import Struct
 
 from accel_dask.errors import AccelError, DeadlineExceeded, QueryCancelled
 from accel_dask.model.principal import Principal
+from flightsql_gateway.pipeline.requests.run_lock import unlocked
 
 log = logging.getLogger(__name__)
 
@@ -142,7 +143,8 @@ class CancelScope:
         """Wait until the scope has been open for `seconds`, or has ended."""
         ended = threading.Event()
         self.on_end(ended.set)
-        ended.wait(self._opened_at + seconds - self._clock())
+        with unlocked():
+            ended.wait(self._opened_at + seconds - self._clock())
         self.on_end(None)
 
     def abort(self, error: AccelError) -> None:

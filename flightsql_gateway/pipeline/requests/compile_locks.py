@@ -28,6 +28,7 @@ from accel_dask.errors import QueryCancelled, ResourceExhausted, TextLimit
 from accel_dask.model.fair_slots import NO_USER
 from accel_dask.model.ids import TenantId
 from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS
+from flightsql_gateway.pipeline.requests.run_lock import unlocked
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_CPU_SECONDS: Final = 5.0
@@ -192,9 +193,8 @@ class CompileLock:
     cancels, or ResourceExhausted after `MAX_WAIT_SECONDS`.
     """
 
-    _held: tuple[threading.RLock, ...] = ()
-    _tuning: ExitStack | None = None
-    """Restores the interpreter's settings on release. None if the statement is small."""
+    _held: tuple[ExitStack, ...] = ()
+    """What to release at the end of each nested `with` block."""
     _cpu_at_start = 0.0
     _next_check = float("inf")
 
@@ -218,13 +218,32 @@ class CompileLock:
         return self
 
     def __enter__(self) -> None:
+        with ExitStack() as stack:
+            stack.enter_context(unlocked())  # Cached statements must not wait for a compilation.
+            stack.callback(self._acquire().release)
+            if not self._held:
+                self._cpu_at_start = time.thread_time()
+                self._next_check = time.monotonic() + _POLL_SECONDS
+                stack.callback(self._charge)
+                if self._large is not None:
+                    self._large.has_started = True
+                    pause = partial(self._locks.pause, self._tenant)
+                    stack.enter_context(LONG_COMPILATIONS.at_low_priority(pause))
+            self._held += (stack.pop_all(),)
+        _this_thread.depth = getattr(_this_thread, "depth", 0) + 1
+
+    def __exit__(self, *_: object) -> None:
+        stack, self._held = self._held[-1], self._held[:-1]
+        _this_thread.depth -= 1
+        stack.close()
+
+    def _acquire(self) -> threading.RLock:
         deadline = time.monotonic() + MAX_WAIT_SECONDS
         may_throttle = self._large is not None and not (self._held or self._large.has_started)
         # A nested acquisition must not queue behind a statement that waits for the outer one.
-        entered = getattr(_this_thread, "depth", 0)
         user_lock = (
             threading.Lock()
-            if entered
+            if getattr(_this_thread, "depth", 0)
             else self._locks.user_lock(self._tenant, self._user, may_throttle=may_throttle)
         )
         while not user_lock.acquire(timeout=_QUEUE_POLL_SECONDS):
@@ -236,15 +255,7 @@ class CompileLock:
                 self._check_wait(deadline)
         finally:
             user_lock.release()
-        if not self._held:
-            self._cpu_at_start = time.thread_time()
-            self._next_check = time.monotonic() + _POLL_SECONDS
-            if self._large is not None:
-                self._large.has_started = True
-                pause, self._tuning = partial(self._locks.pause, self._tenant), ExitStack()
-                self._tuning.enter_context(LONG_COMPILATIONS.at_low_priority(pause))
-        self._held += (lock,)
-        _this_thread.depth = entered + 1
+        return lock
 
     def _check_wait(self, deadline: float) -> None:
         self._check_client()
@@ -255,16 +266,10 @@ class CompileLock:
                 "statements or raise gateway.compile_cpu_percent, and retry after 1000 ms."
             )
 
-    def __exit__(self, *_: object) -> None:
-        lock, self._held = self._held[-1], self._held[:-1]
-        _this_thread.depth -= 1
-        if not self._held:
-            if self._tuning is not None:
-                self._tuning.close()
-            used = time.thread_time() - self._cpu_at_start
-            self._locks.charge(self._tenant, (self._large or Compilation()).spend(used))
-            self._next_check = float("inf")
-        lock.release()
+    def _charge(self) -> None:
+        used = time.thread_time() - self._cpu_at_start
+        self._locks.charge(self._tenant, (self._large or Compilation()).spend(used))
+        self._next_check = float("inf")
 
     def check(self) -> None:
         """Check for cancellation and for the CPU time limit. Call this at each translation step.

@@ -15,6 +15,7 @@ from accel_dask.wire.results import Incoming
 from flightsql_gateway.pipeline.record import BatchStream
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.run_lock import unlocked
 from flightsql_gateway.pipeline.result_cache.entries import CachedResult, new_entry
 from flightsql_gateway.pipeline.result_cache.keys import Statement, statement_of, version_of
 from flightsql_gateway.pipeline.result_cache.store import ResultStore
@@ -97,8 +98,9 @@ class Computations:
             computation.waiters.append(ended)
         scope.on_end(ended.set)
         try:
-            while not ended.wait(min(scope.remaining(), _POLL_SECONDS)):
-                pass
+            with unlocked():
+                while not ended.wait(min(scope.remaining(), _POLL_SECONDS)):
+                    pass
             scope.remaining()
         finally:
             scope.on_end(None)

@@ -21,6 +21,7 @@ from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.pipeline.requests.query import Authorization, Query
+from flightsql_gateway.pipeline.requests.run_lock import unlocked
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.sharing.pages import Member, Pages, ScanRun
 from flightsql_gateway.pipeline.sharing.rows import SharedRows
@@ -137,7 +138,8 @@ class SharedScans:
             ended = pages.waiter(run)
             scope.on_end(ended.set)
             try:
-                ended.wait(TIME_SHARE * scope.remaining())
+                with unlocked():
+                    ended.wait(TIME_SHARE * scope.remaining())
             finally:
                 scope.on_end(None)
         stream = run.rows.stream(member.tile, plan) if run.rows else None

@@ -47,9 +47,9 @@ class TranslationStage:
         self._compile_locks = compile_locks
 
     def translate[D](
-        self, request: Request[D], is_cancelled: Callable[[], bool]
+        self, request: Request[D], is_cancelled: Callable[[], bool], started: float
     ) -> tuple[Query, D]:
-        """Translate `request` to DuckDB's SQL.
+        """Translate `request`, which arrived at the monotonic time `started`, to DuckDB's SQL.
 
         Return two values: the query, and a description of its result columns in the client's
         dialect.
@@ -57,7 +57,6 @@ class TranslationStage:
         Raises:
             AccelError: If the statement is invalid or not supported.
         """
-        started = time.monotonic()
         principal, options = request.principal, request.options
         text, pins = split_as_of(request.text)
         if pins:

@@ -29,6 +29,7 @@ from accel_dask.model.serving.ticket import Ticket
 from accel_dask.model.tenant import Quota
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.run_lock import RunLock
 from flightsql_gateway.pipeline.sharing import pages
 
 ACME = TenantId("acme")
@@ -129,10 +130,28 @@ class Site:
 
 @pytest.fixture
 def site() -> Iterator[Site]:
-    with closing(World()) as world, ThreadPoolExecutor(4) as pool:
+    with closing(World()) as world, ThreadPoolExecutor(6) as pool:
         made = Site(world, pool)
         yield made
         made.release.set()
+
+
+def test_waiting_statements_do_not_hold_the_run_lock(site: Site) -> None:
+    RunLock.__init__(site.pipeline._run_locks[ACME], 3 * LONG_SECONDS)
+    for_executor = site.share(12)
+    for_scan = site.start(TOTAL, 12)
+    site.wait_for_followers(1)
+    for_same_query = site.start(TOP, 12)
+    wait_until(lambda: site.pipeline.results._caches[ACME].computations.waiting)
+    for_slot = site.start(COUNT, 20)
+    wait_until(lambda: site.pipeline.admission.load(ACME) == (1, 1))
+    with site.pipeline.compile_locks.of(ACME, lambda: False):
+        for_compiler = site.start(QUOTIENT, 20)
+        wait_until(lambda: site.pipeline.compile_locks._user_locks)
+        assert site.start(COUNT, 11).result(PROMPT_SECONDS) == expected(COUNT, 11)
+    site.release.set()
+    for one in (for_executor, for_scan, for_same_query, for_slot, for_compiler):
+        assert one.result(PROMPT_SECONDS)
 
 
 def test_first_statement_of_a_page_runs_alone(site: Site) -> None:

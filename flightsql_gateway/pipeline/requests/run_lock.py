@@ -1,0 +1,115 @@
+"""Lets one thread of each tenant compete for the GIL at a time.
+
+Each statement has its own thread, and takes the GIL about a dozen times. Without this lock, it
+would wait behind the threads of all other statements each time, so a tenant with 50 active
+connections would get 50 shares of the gateway. A thread that waits for the GIL also wakes after
+every switch interval, whereas one that waits for this lock sleeps.
+
+The lock protects no data, and a thread that has waited too long for it takes it over. A thread that
+blocks without `unlocked` therefore delays its own tenant briefly, but cannot cause a deadlock.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from typing import Final
+
+SLICE_SECONDS: Final = 0.01
+"""How long a thread waits for each thread ahead of it. Most hold the lock for a millisecond."""
+
+
+class RunLock:
+    """The lock of one tenant. The users whose threads wait for it take turns. Thread-safe."""
+
+    def __init__(self, slice_seconds: float = SLICE_SECONDS) -> None:
+        self._slice_seconds = slice_seconds
+        self._guard = threading.Lock()
+        self._holder: Turn | None = None
+        self._queues: dict[str, deque[Turn]] = {}
+        """The waiting threads of each user, starting with the user whose turn is next."""
+        self.waiting = 0
+        """The number of waiting threads."""
+
+    def acquire(self, turn: Turn, *, is_resuming: bool = False) -> None:
+        """Wait for the lock.
+
+        A statement that resumes goes before its user's new statements, because it can hold a slot.
+        """
+        with self._guard:
+            if self._holder is None:
+                self._holder = turn
+                return
+            turn.wakeup = wakeup = threading.Lock()
+            wakeup.acquire()
+            queue = self._queues.setdefault(turn.user, deque())
+            (queue.appendleft if is_resuming else queue.append)(turn)
+            self.waiting += 1
+            seconds = self.waiting * self._slice_seconds
+        if not wakeup.acquire(timeout=seconds):
+            with self._guard:
+                if wakeup.locked():  # `release` has not chosen this thread in the meantime.
+                    self._grant(turn)
+
+    def release(self, turn: Turn) -> None:
+        """Pass the lock to the next thread, unless another thread has taken it over."""
+        with self._guard:
+            if self._holder is turn:
+                self._holder = None
+                if self._queues:
+                    self._grant(next(iter(self._queues.values()))[0])
+
+    def _grant(self, turn: Turn) -> None:
+        queue = self._queues.pop(turn.user)
+        queue.remove(turn)
+        if queue:
+            self._queues[turn.user] = queue
+        self.waiting -= 1
+        self._holder = turn
+        turn.wakeup.release()
+
+
+class Turn:
+    """A context manager that holds a run lock for `user`. It does nothing inside another one."""
+
+    __slots__ = ("lock", "user", "wakeup")
+    wakeup: threading.Lock
+    """While the thread waits, it blocks on this lock."""
+
+    def __init__(self, lock: RunLock, user: str) -> None:
+        self.lock: Final = lock
+        self.user: Final = user
+
+    def __enter__(self) -> None:
+        if _this_thread.turn is None:
+            self.lock.acquire(self)
+            _this_thread.turn = self
+
+    def __exit__(self, *_: object) -> None:
+        if _this_thread.turn is self:
+            _this_thread.turn = None
+            self.lock.release(self)
+
+
+class unlocked:  # noqa: N801 - named like the context managers of contextlib
+    """A context manager that releases this thread's run lock, if it has one, while it blocks."""
+
+    __slots__ = ("_turn",)
+
+    def __enter__(self) -> None:
+        turn, _this_thread.turn = _this_thread.turn, None
+        self._turn = turn
+        if turn is not None:
+            turn.lock.release(turn)
+
+    def __exit__(self, *_: object) -> None:
+        if (turn := self._turn) is not None:
+            turn.lock.acquire(turn, is_resuming=True)
+            _this_thread.turn = turn
+
+
+class _ThisThread(threading.local):
+    turn: Turn | None = None
+
+
+_this_thread: Final = _ThisThread()
