@@ -170,6 +170,11 @@ def test_only_a_small_table_gets_literals() -> None:
     assert printed_condition(condition, context_of(ts="DATE", rows=10**6)) == condition
 
 
+def test_period_of_a_large_table_keeps_the_casts_of_its_instants() -> None:
+    printed = printed_condition("ts > TIMESTAMPTZ '2025-01-01'", context_of(ts="DATE", rows=10**6))
+    assert printed == "ts > CAST(TIMESTAMPTZ '2025-01-01' AS TIMESTAMP)"
+
+
 @pytest.mark.parametrize(
     "condition",
     [
@@ -177,6 +182,7 @@ def test_only_a_small_table_gets_literals() -> None:
         "ts BETWEEN '2025-01-02' AND '2025-01-08' AND kind > 1",
         "((DATE '2025-01-09' > (ts)) AND (DATE '2025-01-01' + 1 <= ts)) AND kind > 1",
         "ts > TIMESTAMP '2025-01-01 10:30' AND ts <= make_date(2025, 1, 8) AND kind > 1",
+        "ts > TIMESTAMPTZ '2025-01-01 10:30Z' AND ts < (TIMESTAMPTZ '2025-01-09') AND kind > 1",
     ],
 )
 def test_spellings_of_a_period_are_printed_alike(condition: str) -> None:

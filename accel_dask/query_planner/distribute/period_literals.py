@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.query_planner.distribute.templates import Placeholders, Run
+from accel_dask.query_planner.distribute.templates import Placeholders, Run, Template
 from accel_dask.query_planner.time_limits import Limit, first_beyond, limits_of
 from accel_dask.query_planner.verdict import is_small
 from accel_dask.sql.bind.scopes import Names
@@ -21,7 +21,6 @@ from accel_dask.sql.bind.sources import kind_of
 from accel_dask.sql.constants import calendar_day, datetime_of, is_in_calendar
 from accel_dask.sql.nodes import conjuncts_of, flat, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit
 from accel_dask.sql.types import DATE, NATIVE_TIMES, Type
 
@@ -44,12 +43,17 @@ def period_edits(text: SplicedText, names: Names, placeholders: Placeholders) ->
     found = {id(one): _bounds(one, text, names) for one in conjuncts_of(where.this)}
     for operands in _adjacent(where.this, lambda one: bool(found[id(one)])):
         first, last = text.span(operands[0]), text.span(operands[-1])
-        if not (first and last) or any(edit.overlaps(first[0], last[1]) for edit in text.edits):
+        if not (first and last):
             continue
         (start, _), (_, end) = first, last
         bounds = [bound for one in operands for c in conjuncts_of(one) for bound in found[id(c)]]
         bounds.sort(key=lambda bound: not bound.limit.is_lower)
-        sql = placeholders.add(partial(_period, bounds, SqlTemplate.parse(text.text[start:end])))
+        edits = [edit for edit in text.edits if edit.overlaps(start, end)]
+        constants = {text.span(bound.limit.operands[0].node) for bound in bounds}
+        if any((edit.start, edit.end) not in constants for edit in edits):
+            continue
+        as_written = placeholders.template(SplicedText(text.parsed, edits).cut(start, end))
+        sql = placeholders.add(partial(_period, bounds, as_written))
         # In `WHERE(...)`, the column's name must not touch the keyword.
         space = " " if text.text[start - 1].isalpha() else ""
         yield Edit(start=start, end=end, replacement=space + sql)
@@ -82,14 +86,14 @@ def _bounds(condition: exp.Expr, text: SplicedText, names: Names) -> list[_Bound
     ]
 
 
-def _period(bounds: Sequence[_Bound], as_written: SqlTemplate, run: Run) -> str:
+def _period(bounds: Sequence[_Bound], as_written: Template, run: Run) -> str:
     if not is_small(run.scans[0]):
-        return as_written.fill(run.values)
+        return as_written.fill(run)
     comparisons = []
     for comparison, kind, limit in bounds:
         at = first_beyond(kind_of(kind), limit, run.values)
         if at is None or not is_in_calendar(at):
-            return as_written.fill(run.values)
+            return as_written.fill(run)
         value = calendar_day(at) if kind == DATE else datetime_of(at)
         comparisons.append(f"{comparison} CAST('{value}' AS {kind})")
     return " AND ".join(comparisons)
