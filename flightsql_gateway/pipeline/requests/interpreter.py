@@ -19,6 +19,10 @@ MAX_PAUSE_SECONDS: Final = 1.0
 """A compilation regains its normal priority once it has paused or waited for this long."""
 HEAP_GROWTH: Final = 1.5
 """The factor by which the heap must have grown since the last full garbage collection."""
+_YOUNG_OBJECTS: Final = 700
+"""The new objects that start a young collection. With Python's default of 2,000, each collection of
+the middle generation stops a busy gateway for 10 ms.
+"""
 _COLLECTIONS_PER_CHECK: Final = 10
 """Measuring the heap takes as long as a young collection, so it is not done after each."""
 _BYTES_PER_BLOCK: Final = 64
@@ -44,7 +48,8 @@ class FullCollections:
         self._collections = itertools.count(1)
 
     def install(self) -> None:
-        """Apply the rule to this process from now on."""
+        """Apply the rule to this process from now on, and keep the other collections short."""
+        gc.set_threshold(_YOUNG_OBJECTS)
         if sys.getallocatedblocks():  # Without Python's own allocator, the heap's size is unknown.
             gc.callbacks.append(self._on_collection)
             self._on_collection("stop", {"generation": 2})
