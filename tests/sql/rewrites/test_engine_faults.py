@@ -151,7 +151,9 @@ def test_instant_is_cast_instead_of_each_row(site: Site, column: str) -> None:
         f"{column} BETWEEN {instant} AND '2020-03-01 01:00:00+02'": False,
     }.items():
         sql = f"SELECT k FROM events WHERE {condition}"
-        assert ("AS TIMESTAMP)" in site.physical(sql)) == (is_typed and column != "tz")
+        # The period of a small table is printed with literals of the column's own type.
+        is_cast = any(f"AS {kind})" in site.physical(sql) for kind in ("TIMESTAMP", "DATE"))
+        assert is_cast == (is_typed and column != "tz")
         assert site.differs(sql) == ""
 
 
