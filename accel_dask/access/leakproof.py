@@ -25,7 +25,7 @@ from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.known_values import series_in
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import OutputColumn, Place
-from accel_dask.sql.calls import is_aggregate, is_in_aggregate
+from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.constants import (
     DAY_MICROSECONDS,
     ORDERED_FORMATS,
@@ -248,7 +248,7 @@ class Conditions:
                 output = self._names.columns_of(node)
                 return output.is_complete and all(map(self._plain_type, output.columns))
             case exp.Column():
-                return not self._may_be_outer(node) and not self._may_fall_back(node)
+                return not self._may_be_outer(node)
             case exp.Unnest() | exp.Values() | exp.Table():
                 # A correlated table function is evaluated once for each distinct input value.
                 arguments = node.this if isinstance(node, exp.Table) else node
@@ -287,18 +287,6 @@ class Conditions:
             name == source.name or name in source.columns or not source.output.is_complete
             for source in sources
         )
-
-    def _may_fall_back(self, column: exp.Column) -> bool:
-        """Return whether DuckDB might find a column of a subquery's HAVING in an outer query.
-
-        It looks there for a column that is not grouped, with the name of its table as a qualifier.
-        """
-        known, key = self._bindings.columns.get(id(column)), self._bindings.find(column)
-        if known is None or key is None or known[1].outer is None:
-            return False
-        is_in_having = isinstance(column.find_ancestor(exp.Having, exp.Select), exp.Having)
-        is_shared = any(source.may_have(key[0].name) for source in known[1].outer.sources())
-        return is_in_having and is_shared and not is_in_aggregate(column)
 
     def _has_safe_keys(self, join: exp.Join) -> bool:
         keys, scope = join.args.get("using") or (), self._bindings.scopes.get(id(join.parent))

@@ -161,6 +161,23 @@ def test_subquery_that_having_may_correlate_needs_a_barrier(alias: str, has_barr
         assert ("OFFSET 0" in gateway.plan(sql, user=USER).fragments[0].sql) == has_barrier
 
 
+@pytest.mark.parametrize("source", ["JOIN codes AS b ON note = 'a'", ", unnest(tags) AS b(code)"])
+@pytest.mark.parametrize("is_correlated", [True, False])
+def test_name_that_only_a_later_table_has_needs_a_barrier(source: str, is_correlated: bool) -> None:
+    """Without the barrier, the cast would fail or not, depending on the hidden rows."""
+    grants = (Grant(table="t", where="id = 1"), Grant(table="codes"))
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=grants)], ())
+    tables = {
+        "t": ("SELECT 1 AS id, '5' AS note, ['5'] AS tags", "0"),
+        "codes": ("SELECT '5' AS code, ['5'] AS items", "0"),
+    }
+    other = "(SELECT code AS note, items AS tags FROM codes) AS other"
+    joins = f"codes {source} JOIN {other} ON true" if is_correlated else f"{other} {source}"
+    sql = f"SELECT id FROM t WHERE EXISTS (SELECT 1 FROM {joins} HAVING sum(b.code::INT) > 0)"
+    with planning_gateway(1, {}, access, tables=tables) as gateway:
+        assert ("OFFSET 0" in gateway.plan(sql, user=USER).fragments[0].sql) == is_correlated
+
+
 def test_column_that_nothing_names_is_not_in_scope(twins: list[PlanningGateway]) -> None:
     """This limits the effect of any implicit read that the other tests have missed."""
     (fragment,) = twins[0].plan("SELECT 4711 FROM staff WHERE id = 1", user=USER).fragments

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from copy import copy
 from dataclasses import replace
 from functools import cached_property
-from itertools import takewhile
 
 from sqlglot import exp
 
@@ -20,11 +19,13 @@ from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Place, Source
 from accel_dask.sql.bind.sources import Key as SourceKey
+from accel_dask.sql.calls import is_in_aggregate
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.nodes import (
     BASIC_COMPARISONS,
     aliased_expressions,
     aliases_of,
+    bare,
     clauses_of,
     column_at,
     equated,
@@ -154,46 +155,90 @@ class Names:
         The nodes in `without` are not examined.
         """
         ignored = {*map(id, without)}
-        pending: list[tuple[exp.Expr, tuple[SelectScope, ...]]] = [(query, ())]
+        pending = [(query, frozenset[Source]())]
         while pending:
-            node, scopes = pending.pop()
+            node, own = pending.pop()
             if id(node) in ignored:
                 continue
             if isinstance(node, exp.Select):
                 scope = SelectScope(node, self)
                 if not scope.is_simple:
                     return False
-                scopes = (scope, *scopes)
-            elif isinstance(node, exp.With):
-                if node.recursive:
-                    return False
-                scopes = ()
-            elif isinstance(node, exp.Lateral | exp.Unnest) and not is_joined_list(node):
+                own = own.union(scope.sources)
+            elif (
+                (isinstance(node, exp.With) and node.recursive)
+                or (isinstance(node, exp.Lateral | exp.Unnest) and not is_joined_list(node))
+                or (_is_name(node) and not self._is_own(node, own))
+            ):
                 return False
-            column = column_at(node)
-            is_name = column is not None and isinstance(column.this, exp.Identifier)
-            if column is not None and is_name and not _is_known(column, scopes):
-                return False
-            is_item = _is_query(node) and isinstance(node.parent, exp.From | exp.Join)
-            if is_item and scopes and scopes[0].select is node.parent_select:
-                scopes = (SelectScope(scopes[0].select, self, before=node), *scopes[1:])
-            if not isinstance(node, exp.Lambda):  # `opaque_part` handles columns inside lambdas
-                pending += [(child, scopes) for child in node.iter_expressions()]
+            pending += [(child, own) for child in node.iter_expressions()]
         return True
+
+    def _is_own(self, node: exp.Expr, own: frozenset[Source]) -> bool:
+        """Return whether the name `node` certainly means one of the sources `own`, or an alias."""
+        if (known := self.bindings.columns.get(id(node))) is None:
+            return id(node) in self.bindings.item_names
+        column, joined = known
+        first = folded(column.parts[0].name)
+        # The binder knows which sources are visible. For example, ON does not see later tables.
+        for scope in (joined, *joined.enclosing()):
+            if not own.issuperset(member.source for member in scope.members):
+                break
+            if sources := scope.owners(column):
+                is_certain = all(one.output.is_complete for one in sources)
+                if is_certain and id(node) not in self._ungrouped:
+                    return True
+                # DuckDB then looks outside. It has qualified a SELECT's own column by that time.
+                names = {one.name for one in sources} | ({first} if scope is not joined else set())
+                return not self._outer_may_have(node, names)
+        if column.table or first not in joined.aliases or joined.named(first):
+            return False
+        # An outer column hides an alias in QUALIFY, and in the aggregates of HAVING.
+        clause = node.find_ancestor(exp.Qualify, exp.Having, exp.Select)
+        is_weak = isinstance(clause, exp.Qualify) or (
+            isinstance(clause, exp.Having) and is_in_aggregate(node)
+        )
+        return not (is_weak and self._outer_may_have(node, {first}))
+
+    @cached_property
+    def _ungrouped(self) -> frozenset[int]:
+        """The IDs of the names in HAVING that might be ungrouped columns of the clause's SELECT."""
+        found, find = set[int](), self.bindings.find
+        for having in self.parsed.find_all(exp.Having):
+            select = having.parent or having
+            members = self.bindings.scopes.get(id(select), Joined()).members
+            # A plain result column is a grouping key, or else the query is invalid.
+            lists = (one.expressions for one in (select, *clauses_of(select, "group")))
+            keys = {find(bare(item)) for items in lists for item in items} - {None}
+            for node in filter(_is_name, having.walk()):
+                is_direct, key = node.parent_select is select, find(node)
+                if key not in keys and not (is_direct and is_in_aggregate(node)):
+                    is_other = key and all(key[0] is not one.source for one in members)
+                    found.update(() if is_other else [id(node)])
+        return frozenset(found)
+
+    def _outer_may_have(self, node: exp.Expr, names: Set[str]) -> bool:
+        """Return whether a query around the SELECT of `node` might make one of `names` visible."""
+        while (query := node.find_ancestor(exp.Query)) is not None:
+            node = select = query
+            while isinstance(select, exp.SetOperation | exp.Subquery):
+                select = select.this
+            # The binder gives a CTE no outer scope, but DuckDB uses that of the CTE's query.
+            scope = self.bindings.scopes.get(id(select))
+            if scope is None or any(any(map(one.may_have, names)) for one in scope.enclosing()):
+                return True
+        return False
 
 
 class SelectScope:
     """The sources in the FROM clause of one SELECT."""
 
-    def __init__(self, select: exp.Select, names: Names, before: exp.Expr | None = None) -> None:
-        """Include all sources, or only those that the FROM item `before` can refer to."""
+    def __init__(self, select: exp.Select, names: Names) -> None:
         self.select = select
         self.names = names
         from_ = select.args.get("from_")
         self._nodes = [from_.this] if from_ is not None else []
         self._nodes += [join.this for join in select.args.get("joins") or ()]
-        if before is not None:
-            self._nodes = [*takewhile(lambda node: node is not before, self._nodes)]
         known = names.bindings.sources
         self.sources = tuple(
             known.get(id(node)) or Source(folded(node.alias_or_name), UNKNOWN_OUTPUT)
@@ -278,17 +323,6 @@ class SelectScope:
         is_row = is_row and not isinstance(column.parent, exp.Ordered)
         return not column.table and name in self.aliases and not is_row
 
-    def sees(self, column: exp.Column) -> bool:
-        """Return whether `column` certainly refers to one of the sources.
-
-        The right side of a SEMI or ANTI join is visible only in the join's own condition.
-        """
-        joins = self.select.args.get("joins") or ()
-        if not any(join.kind in {"SEMI", "ANTI"} for join in joins):
-            return self.resolve(column) is not None
-        key = self.names.bindings.find(column)
-        return key is not None and key[0] in self.sources
-
     def is_own_alias(self, column: exp.Expr) -> bool:
         """Return whether `column` is selected under its own name, as in `SELECT t.x AS x`."""
         named, key = self._aliased.get(folded(column.name), ()), self.resolve(column)
@@ -359,8 +393,10 @@ def _is_constant(source: exp.Expr) -> bool:
     return is_generated(source) and not source.find(exp.Column, exp.Dot, exp.Query)
 
 
-def _is_known(column: exp.Column, scopes: tuple[SelectScope, ...]) -> bool:
-    if any(scope.sees(column) for scope in scopes):
-        return True
-    # The name may refer to an alias in the select list, unless a column shadows the alias.
-    return bool(scopes) and scopes[0].is_alias(column)
+def _is_name(node: exp.Expr) -> bool:
+    """Return whether `node` refers to a column by name. A lambda's parameter does not."""
+    if (column := column_at(node)) is None or not isinstance(column.this, exp.Identifier):
+        return False
+    function = None if column is node else node.find_ancestor(exp.Lambda)
+    parameters = function.expressions if function else ()
+    return folded(column.name) not in [folded(one.name) for one in parameters]

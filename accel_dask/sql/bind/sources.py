@@ -382,6 +382,14 @@ class Joined:
         kind = type_of(key).at(path) if key is not None and path else UNKNOWN
         return Field(key, tuple(path), kind) if key is not None and kind else None
 
+    def owners(self, column: exp.Column) -> list[Source]:
+        """Return the source of a column or struct field, or the sources that share it by USING."""
+        field = self.field_of(column)
+        if key := self.key_of(column) or (field and field.column):
+            return [key[0]]
+        name = "" if column.table else folded(column.name)
+        return [member.source for member in self.members if name in member.source.columns]
+
     @staticmethod
     def _may_be_tenant(name: str, member: Member) -> bool:
         return bool(member.source.tenant) and name in {member.source.tenant, CATALOG}
