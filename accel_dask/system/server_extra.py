@@ -1,4 +1,4 @@
-"""Raises an error on import if the `server` extra is not installed.
+"""Raises an error on import if the `server` extra is not installed, or cannot work.
 
 Modules that run or administer a cluster import this module first. Client-only installations do not
 need the extra.
@@ -6,6 +6,7 @@ need the extra.
 
 from __future__ import annotations
 
+from importlib.machinery import ExtensionFileLoader, PathFinder
 from importlib.util import find_spec
 from typing import Final
 
@@ -49,3 +50,20 @@ for _name in PACKAGES:
             "installed. " + install_advice("accel-dask[server]"),
             name=_name,
         )
+
+
+def _has_compiled_parser() -> bool:
+    """Return whether sqlglot's parser is a C extension, without importing sqlglot."""
+    package = find_spec("sqlglot")
+    parser = package and PathFinder.find_spec("parser", package.submodule_search_locations)
+    return parser is not None and isinstance(parser.loader, ExtensionFileLoader)
+
+
+# A subclass of the compiled parser can be defined, so only the first query would fail.
+if _has_compiled_parser():
+    raise MissingPart(
+        "This feature needs the pure Python parser of sqlglot, but the package sqlglotc has "
+        "replaced it with a compiled one. Run pip uninstall sqlglotc, or install accel-dask in "
+        "an environment of its own.",
+        name="sqlglot",
+    )

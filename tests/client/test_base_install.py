@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import os
+import shutil
+import subprocess
+import sys
+from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
+import sqlglot
 from base_install import declared, plain, run_with_base
 from gateway_world import World
 from packaging.requirements import Requirement
@@ -90,6 +95,27 @@ def test_query_without_gateway_names_the_connection_options(bare_env: dict[str, 
 def test_local_cluster_import_names_the_missing_extra(bare_env: dict[str, str]) -> None:
     done = run_with_base("from accel_dask.local import LocalAccelCluster", env=bare_env)
     assert 'pip install ".[server]"' in done.stderr.splitlines()[-1]
+
+
+@pytest.mark.parametrize("command", ["status", "up --detach"])
+def test_cluster_commands_reject_a_compiled_sqlglot(
+    bare_env: dict[str, str], tmp_path: Path, command: str
+) -> None:
+    # sqlglotc installs an extension module beside each source file that it replaces.
+    package = tmp_path / "packages" / "sqlglot"
+    shutil.copytree(Path(sqlglot.__file__).parent, package)
+    (package / f"parser{EXTENSION_SUFFIXES[0]}").touch()
+    done = subprocess.run(
+        [sys.executable, "-c", COMMAND, *command.split()],
+        env=bare_env | {"PYTHONPATH": str(package.parent)},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
+    (message,) = done.stderr.splitlines()
+    assert "pip uninstall sqlglotc" in message
+    assert (done.returncode, done.stdout) == (1, "")
 
 
 def test_server_check_matches_the_server_extra() -> None:
