@@ -189,7 +189,7 @@ class SourceWriter:
                     raise NotMergeable("the query has a correlated subquery")
             elif isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
                 raise NotMergeable("the query selects all columns with *")
-            elif isinstance(node, exp.Dot) and isinstance(node.expression, exp.Func):
+            elif isinstance(node, exp.Dot) and not isinstance(node.expression, exp.Identifier):
                 # In `name.upper()`, `name` is not parsed as a column, so it cannot be replaced.
                 raise NotMergeable("the query calls a function with dot syntax, as in x.lower()")
             elif isinstance(node, exp.Column):

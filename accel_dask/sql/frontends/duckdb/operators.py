@@ -112,7 +112,7 @@ class OperatorParser(LookaheadParser):
         return this
 
     def _parse_after_dot(self, this: exp.Expr | None) -> exp.Expr:
-        """Parse a field or a call.
+        """Parse a field, or a call with its FILTER and similar clauses.
 
         In `t.x.f()`, the names become plain identifiers. sqlglot would also convert every column
         in the operand of `(a + b).f()`, which would hide them from the binder.
@@ -120,7 +120,7 @@ class OperatorParser(LookaheadParser):
         field = self._parse_field(any_token=True, anonymous_func=True)
         if isinstance(field, exp.Null | exp.Boolean):
             field = self.expression(exp.Identifier(this=self._prev.text))
-        if isinstance(this, exp.Column) and isinstance(field, exp.Func | exp.Window):
+        if isinstance(this, exp.Column) and not isinstance(field, exp.Identifier | exp.Star):
             this = this.to_dot(include_dots=False)
         elif isinstance(this, exp.Column) and not this.args.get("catalog"):
             table, db = this.args.get("table"), this.args.get("db")
