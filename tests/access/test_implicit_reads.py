@@ -178,6 +178,25 @@ def test_name_that_only_a_later_table_has_needs_a_barrier(source: str, is_correl
         assert ("OFFSET 0" in gateway.plan(sql, user=USER).fragments[0].sql) == is_correlated
 
 
+@pytest.mark.parametrize(
+    "subquery",
+    [
+        (
+            "SELECT 'a' AS note FROM codes WINDOW w AS (ORDER BY note.upper()::INT) "
+            "QUALIFY rank() OVER w = 1"
+        ),
+        "SELECT 1 FROM (SELECT acme.t.* FROM codes) AS z HAVING sum(z.note::INT) > 0",
+    ],
+)
+def test_subquery_that_reads_the_outer_row_indirectly_needs_a_barrier(subquery: str) -> None:
+    grants = (Grant(table="t", where="id = 1"), Grant(table="codes"))
+    access = TenantAccess.of([Role(tenant=ACME, name="clerk", grants=grants)], ())
+    tables = {"t": ("SELECT 1 AS id, '5' AS note", "0"), "codes": ("SELECT '5' AS code", "0")}
+    sql = f"SELECT count(note) FROM t LEFT JOIN codes ON EXISTS ({subquery})"
+    with planning_gateway(1, {}, access, tables=tables) as gateway:
+        assert "OFFSET 0" in gateway.plan(sql, user=USER).fragments[0].sql
+
+
 def test_column_that_nothing_names_is_not_in_scope(twins: list[PlanningGateway]) -> None:
     """This limits the effect of any implicit read that the other tests have missed."""
     (fragment,) = twins[0].plan("SELECT 4711 FROM staff WHERE id = 1", user=USER).fragments

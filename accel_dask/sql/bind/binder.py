@@ -385,6 +385,9 @@ class _Binder:
             if column is not None:
                 if id(part) not in self.item_names:
                     self.columns[id(part)] = column, joined
+                # `t.*` can read all columns of an outer table, even from inside a CTE.
+                if type(column.this) is exp.Star and not joined.starred_by(column):
+                    self.is_complete = False
             elif isinstance(part, exp.Query):
                 with self._with_outer(joined):
                     self._query(part)

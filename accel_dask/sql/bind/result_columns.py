@@ -219,13 +219,10 @@ def _may_be_several(unnested: exp.Expr, types: Types) -> bool:
 
 def _qualified_star(item: exp.Column, joined: Joined) -> Output:
     """Return the expansion of `name.*`: the columns of a table or the fields of a struct."""
-    name = folded(item.table)
-    sources = [member.source for member in joined.members if member.source.name == name]
-    if sources:
-        is_own = item.args.get("db") is None or joined.is_own(item, sources[0])
-        return _of_source(sources[0], joined) if is_own and len(sources) == 1 else UNKNOWN_OUTPUT
-    key = joined.unqualified(name)
-    fields = type_of(key).fields if key is not None else ()
+    found = joined.starred_by(item)
+    if isinstance(found, Source):
+        return _of_source(found, joined)
+    fields = type_of(found).fields if found is not None else ()
     return output_of(OutputColumn.named(field) for field, _ in fields) if fields else UNKNOWN_OUTPUT
 
 

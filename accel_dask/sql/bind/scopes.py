@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Set
 from copy import copy
 from dataclasses import replace
 from functools import cached_property
+from typing import Final
 
 from sqlglot import exp
 
@@ -19,7 +20,7 @@ from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.sources import UNKNOWN_OUTPUT, Joined, Member, Output, Place, Source
 from accel_dask.sql.bind.sources import Key as SourceKey
-from accel_dask.sql.calls import is_in_aggregate
+from accel_dask.sql.calls import is_aggregate, is_in_aggregate
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.nodes import (
     BASIC_COMPARISONS,
@@ -36,7 +37,7 @@ from accel_dask.sql.nodes import (
     unparenthesized,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery
+from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery, called, span_of, whole_chain
 from accel_dask.sql.types import UNKNOWN, Type
 
 Key = tuple[str, str]
@@ -46,6 +47,7 @@ The table name is empty if several tables share the column, as with USING. For a
 second element is the column name and the field names, joined with NUL characters. For example, the
 field `t.address.city` has the table name `t` and the names `address` and `city`.
 """
+_ALIASES_FIRST: Final = frozenset(["distinct", "expressions", "group", "order", "where"])
 
 
 class Names:
@@ -176,9 +178,14 @@ class Names:
 
     def _is_own(self, node: exp.Expr, own: frozenset[Source]) -> bool:
         """Return whether the name `node` certainly means one of the sources `own`, or an alias."""
+        if parameter := _lambda_parameter(node):  # DuckDB prefers any table or struct.
+            return not self.bindings.may_have(parameter)
         if (known := self.bindings.columns.get(id(node))) is None:
             return id(node) in self.bindings.item_names
         column, joined = known
+        if column.is_star:
+            is_inside = own.issuperset(member.source for member in joined.members)
+            return is_inside and joined.starred_by(column) is not None
         first = folded(column.parts[0].name)
         # The binder knows which sources are visible. For example, ON does not see later tables.
         for scope in (joined, *joined.enclosing()):
@@ -186,19 +193,15 @@ class Names:
                 break
             if sources := scope.owners(column):
                 is_certain = all(one.output.is_complete for one in sources)
-                if is_certain and id(node) not in self._ungrouped:
+                is_alias = scope is joined and _is_alias(column, joined) and _prefers_alias(node)
+                if is_certain and (is_alias or id(node) not in self._ungrouped):
                     return True
                 # DuckDB then looks outside. It has qualified a SELECT's own column by that time.
                 names = {one.name for one in sources} | ({first} if scope is not joined else set())
                 return not self._outer_may_have(node, names)
-        if column.table or first not in joined.aliases or joined.named(first):
-            return False
-        # An outer column hides an alias in QUALIFY, and in the aggregates of HAVING.
-        clause = node.find_ancestor(exp.Qualify, exp.Having, exp.Select)
-        is_weak = isinstance(clause, exp.Qualify) or (
-            isinstance(clause, exp.Having) and is_in_aggregate(node)
+        return _is_alias(column, joined) and (
+            _prefers_alias(node) or not self._outer_may_have(node, {first})
         )
-        return not (is_weak and self._outer_may_have(node, {first}))
 
     @cached_property
     def _ungrouped(self) -> frozenset[int]:
@@ -209,13 +212,22 @@ class Names:
             members = self.bindings.scopes.get(id(select), Joined()).members
             # A plain result column is a grouping key, or else the query is invalid.
             lists = (one.expressions for one in (select, *clauses_of(select, "group")))
-            keys = {find(bare(item)) for items in lists for item in items} - {None}
+            items = [bare(item) for one in lists for item in one]
+            keys, texts = {*map(find, items)} - {None}, {*map(self._fixed_text, items)} - {""}
             for node in filter(_is_name, having.walk()):
                 is_direct, key = node.parent_select is select, find(node)
-                if key not in keys and not (is_direct and is_in_aggregate(node)):
+                is_grouped = is_in_aggregate(node) or self._fixed_text(node.parent) in texts
+                if key not in keys and not (is_direct and is_grouped):
                     is_other = key and all(key[0] is not one.source for one in members)
                     found.update(() if is_other else [id(node)])
         return frozenset(found)
+
+    def _fixed_text(self, node: exp.Expr | None) -> str:
+        """Return the SQL of a call such as `lower(x)`, whose arguments are all columns, or ''."""
+        if node is None or not called(node) or not (span := span_of(node)):
+            return ""
+        is_fixed = all(isinstance(one, exp.Column) for one in node.iter_expressions())
+        return self.parsed.text[span[0] : span[1]] if is_fixed else ""
 
     def _outer_may_have(self, node: exp.Expr, names: Set[str]) -> bool:
         """Return whether a query around the SELECT of `node` might make one of `names` visible."""
@@ -393,10 +405,30 @@ def _is_constant(source: exp.Expr) -> bool:
     return is_generated(source) and not source.find(exp.Column, exp.Dot, exp.Query)
 
 
+def _is_alias(column: exp.Column, joined: Joined) -> bool:
+    name = folded(column.name)
+    return not column.table and name in joined.aliases and not joined.named(name)
+
+
+def _prefers_alias(name: exp.Expr) -> bool:
+    """Return whether DuckDB certainly tries the aliases for `name` before the outer columns.
+
+    It does not in QUALIFY, in a window that QUALIFY might use, or in an aggregate of HAVING.
+    """
+    node, may_be_aggregated = name, False
+    while (parent := (node := whole_chain(node)).parent) and not isinstance(parent, exp.Query):
+        # In `x.sum()`, the argument is outside the call.
+        may_be_aggregated |= is_aggregate(node) or isinstance(node, exp.Dot)
+        node = parent
+    return node.arg_key in _ALIASES_FIRST or (node.arg_key == "having" and not may_be_aggregated)
+
+
 def _is_name(node: exp.Expr) -> bool:
-    """Return whether `node` refers to a column by name. A lambda's parameter does not."""
-    if (column := column_at(node)) is None or not isinstance(column.this, exp.Identifier):
-        return False
-    function = None if column is node else node.find_ancestor(exp.Lambda)
-    parameters = function.expressions if function else ()
-    return folded(column.name) not in [folded(one.name) for one in parameters]
+    return column_at(node) is not None
+
+
+def _lambda_parameter(name: exp.Expr) -> str:
+    """Return `v` for the name in `v.x` or `v.f()`, if the innermost lambda has that parameter."""
+    function = name.find_ancestor(exp.Lambda) if isinstance(name, exp.Dot) else None
+    parameters = [folded(one.name) for one in function.expressions] if function else []
+    return first if parameters and (first := folded(name.this.name)) in parameters else ""

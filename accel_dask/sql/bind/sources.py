@@ -390,6 +390,17 @@ class Joined:
         name = "" if column.table else folded(column.name)
         return [member.source for member in self.members if name in member.source.columns]
 
+    def starred_by(self, star: exp.Column) -> Source | Key | None:
+        """Return the source or the struct column that `name.*` expands.
+
+        Return None if it might be one of an enclosing query.
+        """
+        name, is_qualified = folded(star.table), star.args.get("db") is not None
+        if sources := [member.source for member in self.members if member.source.name == name]:
+            is_own = not sources[1:] and (not is_qualified or self.is_own(star, sources[0]))
+            return sources[0] if is_own else None
+        return None if is_qualified else self.unqualified(name)
+
     @staticmethod
     def _may_be_tenant(name: str, member: Member) -> bool:
         return bool(member.source.tenant) and name in {member.source.tenant, CATALOG}

@@ -11,6 +11,7 @@ from typing import Any
 
 import duckdb
 import pytest
+from planning_gateway import planning_gateway
 from sqlglot import exp
 
 from accel_dask.access.relations import dataset_relation, names_of, parse_definition
@@ -44,6 +45,7 @@ DEFINITIONS = [
     {"last": ", k AS x"},
     {"alias": "x"},
     {"first": "x,", "after": ", has_x AS o"},
+    {"first": "k AS x,", "after": ", has_x AS o"},
 ]
 USES = [
     "SELECT {first} {0} AS {alias} {last} FROM {before} a {after}",
@@ -85,11 +87,36 @@ USES = [
         "ORDER BY abs(k - {0}) LIMIT 1"
     ),
     "SELECT DISTINCT ON (k < {0}) {first} k AS {alias} {last} FROM {before} a {after} ORDER BY k",
+    (
+        "SELECT {first} k AS {alias} {last} FROM {before} a {after} "
+        "WINDOW w AS (ORDER BY abs(k - {0})) QUALIFY rank() OVER w = 1"
+    ),
+    (
+        "SELECT {first} k AS {alias} {last} FROM {before} a {after} GROUP BY k "
+        "HAVING (k - {0}).max() < 0"
+    ),
+    (
+        "SELECT {first} k AS {alias} {last} FROM {before} a {after} GROUP BY k "
+        "HAVING main.max(k - {0}) FILTER (true) < 0"
+    ),
+    (
+        "SELECT {first} k AS {alias} {last} FROM {before} a {after} GROUP BY k "
+        "HAVING {0}.arg_max(k) FILTER (true) < k"
+    ),
+    (
+        "SELECT {first} abs({0}) AS {alias} {last} FROM {before} a {after} GROUP BY k "
+        "HAVING abs({0}) > k"
+    ),
+    (
+        "SELECT {first} k AS {alias} {last} FROM {before} a {after} GROUP BY k, abs({0}) "
+        "HAVING abs({0}) > k"
+    ),
     "WITH c AS (SELECT {0} AS e) SELECT {first} e AS {alias} {last} FROM {before} a, c {after}",
     "SELECT {first} k AS {alias} {last} FROM {before} a {after} UNION ALL BY NAME SELECT {0} AS z",
 ]
 SPELLINGS = ["x", "o.x", "(SELECT x)", "x.abs()", "list_transform([0], lambda v: v + x)[1]"]
-SPELLINGS += ["CAST(hash(o) % 9 AS INTEGER)"]  # The outer query's whole row.
+SPELLINGS += ["CAST(hash(o) % 9 AS INTEGER)", "(SELECT o.*)"]  # The outer query's whole row.
+SPELLINGS += ["list_transform([{'x': 5}], lambda o: o.x)[1]"]
 
 
 def subqueries() -> Iterator[str]:
@@ -147,9 +174,40 @@ def test_closed_subquery_reads_no_outer_column() -> None:
         "SELECT rank() OVER () AS y FROM has_x QUALIFY y = 1",
         "SELECT 1 FROM has_x AS o HAVING max(x) > (SELECT min(x) FROM has_x AS o WHERE x > 0)",
         "SELECT x FROM has_x AS o GROUP BY 1 HAVING x > 1",
-        "SELECT list_transform([k], lambda x: x.abs() + k) FROM a",
+        "SELECT list_transform([k], lambda v: v.abs() + k) FROM a",
         "SELECT k FROM a JOIN a AS c USING (k)",
+        "SELECT o.* FROM has_x AS o",
+        "SELECT abs(x) FROM has_x AS o GROUP BY 1 HAVING abs(x) > 1",
+        "SELECT sum(x) AS x FROM has_x AS o HAVING x > 1",
     ],
 )
 def test_usual_subquery_is_closed(subquery: str) -> None:
     assert is_closed(subquery)
+
+
+@pytest.mark.parametrize(
+    ("hosts", "rollups"), [(1, {"t": ["daily: date_trunc('day', ts), g; count(*)"]}), (2, {})]
+)
+def test_indirect_reads_give_duckdbs_results(hosts: int, rollups: dict[str, list[str]]) -> None:
+    rows = (
+        "SELECT TIMESTAMP '2024-01-01' + to_hours(i * 5) AS ts, i % 4 AS g, i % 9 AS x, "
+        "{'f': x} AS st FROM range(4000) AS r(i)"
+    )
+    tables = {"t": (rows, "month(ts)"), "a": ("SELECT range AS k FROM range(1, 10)", "0")}
+    values = [
+        "SELECT max(hour(z.ts)) FROM (SELECT t.*) AS z",
+        "WITH z AS (SELECT t.*) SELECT max(hour(z.ts)) FROM z",
+        "SELECT t.* EXCLUDE (ts, g, st)",
+        "SELECT st.*",
+        "SELECT k AS x FROM a WINDOW w AS (ORDER BY abs(k - x), k) QUALIFY rank() OVER w = 1",
+        "SELECT k AS ts FROM a GROUP BY k HAVING (k - hour(ts)).max() = 0",
+    ]
+    statements = [
+        *(f"SELECT g, count(*) FROM t WHERE ({value}) > 2 GROUP BY g" for value in values),
+        "SELECT g, (SELECT x.sum() FILTER (true) + max(k) FROM a) FROM t GROUP BY g",
+        "SELECT count(*) FROM (SELECT main.count(*) FILTER (true) AS n FROM t) WHERE n > 0",
+    ]
+    with planning_gateway(hosts, rollups, tables=tables, replicated={"a"}) as gateway:
+        for sql in statements:
+            found, expected = gateway.world.run(gateway.plan(sql)), gateway.world.expected(sql)
+            assert sorted(found.rows) == sorted(expected.rows), sql
