@@ -198,6 +198,9 @@ class SpanParser(OperatorParser):
     def _parse_bracket(self, this: exp.Expr | None = None) -> exp.Expr | None:
         if this is not None:  # sqlglot looks for a subscript after each link of a chain
             self._starting_at(self._chain, this)
+            # sqlglot would drop any operand that ends in `array` or `list`, as in `t.list[1]`.
+            is_word = type(this) is exp.Column and not (this.table or this.this.args.get("quoted"))
+            self.ARRAY_CONSTRUCTORS = {"ARRAY": exp.Array} if is_word else {}  # type: ignore[misc]
             node = self._starting_at(self._chain, super()._parse_bracket(this))
             if type(node) is exp.Array and node is not this:
                 node.meta[SPELLING] = ("ARRAY",)
