@@ -186,6 +186,7 @@ def test_name_that_only_a_later_table_has_needs_a_barrier(source: str, is_correl
             "QUALIFY rank() OVER w = 1"
         ),
         "SELECT 1 FROM (SELECT acme.t.* FROM codes) AS z HAVING sum(z.note::INT) > 0",
+        "SELECT 'a' AS note, sum(note.upper()::INT + len(code)) AS n FROM codes HAVING n > 0",
     ],
 )
 def test_subquery_that_reads_the_outer_row_indirectly_needs_a_barrier(subquery: str) -> None:

@@ -47,7 +47,7 @@ The table name is empty if several tables share the column, as with USING. For a
 second element is the column name and the field names, joined with NUL characters. For example, the
 field `t.address.city` has the table name `t` and the names `address` and `city`.
 """
-_ALIASES_FIRST: Final = frozenset(["distinct", "expressions", "group", "order", "where"])
+_ALIASES_FIRST: Final = frozenset(["distinct", "group", "having", "order", "where"])
 
 
 class Names:
@@ -199,9 +199,11 @@ class Names:
                 # DuckDB then looks outside. It has qualified a SELECT's own column by that time.
                 names = {one.name for one in sources} | ({first} if scope is not joined else set())
                 return not self._outer_may_have(node, names)
-        return _is_alias(column, joined) and (
-            _prefers_alias(node) or not self._outer_may_have(node, {first})
-        )
+        return _is_alias(column, joined) and self.reaches_alias(node, first)
+
+    def reaches_alias(self, node: exp.Expr, alias: str) -> bool:
+        """Return whether no column of an outer query can hide `alias` from the name `node`."""
+        return _prefers_alias(node) or not self._outer_may_have(node, {alias})
 
     @cached_property
     def _ungrouped(self) -> frozenset[int]:
@@ -227,6 +229,7 @@ class Names:
         if node is None or not called(node) or not (span := span_of(node)):
             return ""
         is_fixed = all(isinstance(one, exp.Column) for one in node.iter_expressions())
+        is_fixed = is_fixed and not isinstance(node.parent, exp.Dot)
         return self.parsed.text[span[0] : span[1]] if is_fixed else ""
 
     def _outer_may_have(self, node: exp.Expr, names: Set[str]) -> bool:
@@ -413,14 +416,15 @@ def _is_alias(column: exp.Column, joined: Joined) -> bool:
 def _prefers_alias(name: exp.Expr) -> bool:
     """Return whether DuckDB certainly tries the aliases for `name` before the outer columns.
 
-    It does not in QUALIFY, in a window that QUALIFY might use, or in an aggregate of HAVING.
+    It does not in QUALIFY or in an aggregate. Nor does it in a window or a result column, which
+    DuckDB binds again wherever it is used.
     """
     node, may_be_aggregated = name, False
     while (parent := (node := whole_chain(node)).parent) and not isinstance(parent, exp.Query):
         # In `x.sum()`, the argument is outside the call.
         may_be_aggregated |= is_aggregate(node) or isinstance(node, exp.Dot)
         node = parent
-    return node.arg_key in _ALIASES_FIRST or (node.arg_key == "having" and not may_be_aggregated)
+    return node.arg_key in _ALIASES_FIRST and not may_be_aggregated
 
 
 def _is_name(node: exp.Expr) -> bool:

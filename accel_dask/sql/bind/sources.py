@@ -399,7 +399,7 @@ class Joined:
         if sources := [member.source for member in self.members if member.source.name == name]:
             is_own = not sources[1:] and (not is_qualified or self.is_own(star, sources[0]))
             return sources[0] if is_own else None
-        return None if is_qualified else self.unqualified(name)
+        return None if is_qualified or name in self.merged else self.unqualified(name)
 
     @staticmethod
     def _may_be_tenant(name: str, member: Member) -> bool:

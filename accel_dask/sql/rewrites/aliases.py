@@ -96,6 +96,7 @@ def _replaced(
     part: exp.Expr, values: Mapping[str, str], scope: SelectScope, inputs: Inputs
 ) -> Iterator[Edit]:
     for column in _references(part, scope):
-        require(folded(column.name) in values and inputs.can_replace(column))
+        require((name := folded(column.name)) in values and inputs.can_replace(column))
+        require(scope.names.reaches_alias(column, name))
         start, end = required_span(column)
-        yield Edit(start=start, end=end, replacement=values[folded(column.name)])
+        yield Edit(start=start, end=end, replacement=values[name])

@@ -111,6 +111,14 @@ USES = [
         "SELECT {first} k AS {alias} {last} FROM {before} a {after} GROUP BY k, abs({0}) "
         "HAVING abs({0}) > k"
     ),
+    "SELECT {first} {0} AS {alias} {last} FROM {before} a {after} QUALIFY k + rank() OVER () < y",
+    "SELECT {first} sum(k * {0}) AS {alias} {last} FROM {before} a {after} HAVING y > 100",
+    "SELECT {first} k - {0} AS {alias} {last} FROM {before} a {after} WHERE y > 0",
+    "SELECT {first} count(*) AS {alias} {last} FROM {before} a {after} GROUP BY k < sum({0})",
+    (
+        "SELECT {first} k AS {alias} {last} FROM {before} a {after} GROUP BY k, greatest({0}) "
+        "HAVING (0).greatest({0}) > k"
+    ),
     "WITH c AS (SELECT {0} AS e) SELECT {first} e AS {alias} {last} FROM {before} a, c {after}",
     "SELECT {first} k AS {alias} {last} FROM {before} a {after} UNION ALL BY NAME SELECT {0} AS z",
 ]
@@ -185,27 +193,36 @@ def test_usual_subquery_is_closed(subquery: str) -> None:
     assert is_closed(subquery)
 
 
+def test_star_prefers_an_outer_table_to_a_column_of_using() -> None:
+    assert not is_closed("SELECT o.* FROM (SELECT 1 AS o) AS p JOIN (SELECT 1 AS o) AS q USING (o)")
+
+
 @pytest.mark.parametrize(
     ("hosts", "rollups"), [(1, {"t": ["daily: date_trunc('day', ts), g; count(*)"]}), (2, {})]
 )
 def test_indirect_reads_give_duckdbs_results(hosts: int, rollups: dict[str, list[str]]) -> None:
     rows = (
         "SELECT TIMESTAMP '2024-01-01' + to_hours(i * 5) AS ts, i % 4 AS g, i % 9 AS x, "
-        "{'f': x} AS st FROM range(4000) AS r(i)"
+        "{'f': x} AS st, [x, g] AS list FROM range(4000) AS r(i)"
     )
     tables = {"t": (rows, "month(ts)"), "a": ("SELECT range AS k FROM range(1, 10)", "0")}
     values = [
         "SELECT max(hour(z.ts)) FROM (SELECT t.*) AS z",
         "WITH z AS (SELECT t.*) SELECT max(hour(z.ts)) FROM z",
-        "SELECT t.* EXCLUDE (ts, g, st)",
+        "SELECT t.* EXCLUDE (ts, g, st, list)",
         "SELECT st.*",
         "SELECT k AS x FROM a WINDOW w AS (ORDER BY abs(k - x), k) QUALIFY rank() OVER w = 1",
         "SELECT k AS ts FROM a GROUP BY k HAVING (k - hour(ts)).max() = 0",
+        "SELECT count(*) FROM (SELECT 5 AS x, x AS y FROM a QUALIFY k + rank() OVER () < y)",
+        "list[1]",
+        "{'list': [hour(ts)]}.list[1]",
     ]
     statements = [
         *(f"SELECT g, count(*) FROM t WHERE ({value}) > 2 GROUP BY g" for value in values),
         "SELECT g, (SELECT x.sum() FILTER (true) + max(k) FROM a) FROM t GROUP BY g",
         "SELECT count(*) FROM (SELECT main.count(*) FILTER (true) AS n FROM t) WHERE n > 0",
+        "SELECT x.list(ORDER BY ts)[2] FROM t",
+        "SELECT k, (SELECT y FROM (SELECT 5 AS k, sum(k + g) AS y FROM t HAVING y > 20000)) FROM a",
     ]
     with planning_gateway(hosts, rollups, tables=tables, replicated={"a"}) as gateway:
         for sql in statements:
