@@ -137,6 +137,8 @@ class SpanParser(OperatorParser):
         return self._with_span(self._index, super()._parse_column_parts_fast())
 
     def _parse_interval(self, *args: Any, **kwargs: Any) -> exp.Add | exp.Interval | None:
+        if self._next.token_type in (TokenType.L_BRACKET, TokenType.IDENTIFIER):
+            return None  # In `interval[1]` and `interval "a"`, the word is a column.
         return self._with_span(self._index, super()._parse_interval(*args, **kwargs))
 
     def _parse_placeholder(self) -> exp.Expr | None:

@@ -14,6 +14,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.frontends.duckdb.parse import parse
+from accel_dask.sql.functions.table import CLOCK_WORDS, SESSION_WORDS
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
 OTHERS = """
@@ -82,6 +83,20 @@ def test_names_valid_in_duckdb_are_accepted(plain: duckdb.DuckDBPyConnection, pl
             continue
         refused.append(word)
     assert set(refused) <= NEED_QUOTES
+
+
+@pytest.mark.parametrize("place", ["{w}[1]", "t.{w}[1]", '"{w}"[1]', '{w} "a"', "x.{w}[1:2]"])
+def test_accepted_name_is_a_column_in_the_tree(
+    plain: duckdb.DuckDBPyConnection, place: str
+) -> None:
+    lost = []
+    for word in words():
+        if is_accepted(sql := f"SELECT {place.format(w=word)} FROM t"):
+            tree = parse(sql, CONTEXT.tenant, CONTEXT.quota).tree
+            ((theirs,),) = plain.execute("SELECT json_serialize_sql(?)", [sql]).fetchall()
+            if f'"{word}"]' in theirs and all(x.name != word for x in tree.find_all(exp.Column)):
+                lost.append(word)
+    assert set(lost) <= CLOCK_WORDS | SESSION_WORDS
 
 
 MORE_PLACES = """
