@@ -34,6 +34,8 @@ from accel_dask.sql.nodes import (
     is_cast,
     is_joined_list,
     outer_clauses,
+    outermost,
+    own_nodes,
     unparenthesized,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
@@ -193,6 +195,7 @@ class Names:
                 break
             if sources := scope.owners(column):
                 is_certain = all(one.output.is_complete for one in sources)
+                is_certain = is_certain and (scope is joined or id(node) not in self._lifted)
                 is_alias = scope is joined and _is_alias(column, joined) and _prefers_alias(node)
                 if is_certain and (is_alias or id(node) not in self._ungrouped):
                     return True
@@ -204,6 +207,21 @@ class Names:
     def reaches_alias(self, node: exp.Expr, alias: str) -> bool:
         """Return whether no column of an outer query can hide `alias` from the name `node`."""
         return _prefers_alias(node) or not self._outer_may_have(node, {alias})
+
+    @cached_property
+    def _lifted(self) -> frozenset[int]:
+        """The IDs of the nodes in aggregates that read no column of the SELECT they are in.
+
+        Such an aggregate belongs to the nearest outer query that has its names and allows it.
+        """
+        found = set[int]()
+        for call in filter(is_aggregate, self.parsed.nodes):
+            whole = outermost(call, exp.Filter, exp.WithinGroup)
+            members = self.bindings.scopes.get(id(call.parent_select), Joined()).members
+            keys = filter(None, map(self.bindings.find, own_nodes(whole)))
+            if not any(source is one.source for source, _ in keys for one in members):
+                found.update(map(id, outermost(whole, exp.Dot).walk()))
+        return frozenset(found)
 
     @cached_property
     def _ungrouped(self) -> frozenset[int]:

@@ -124,7 +124,7 @@ USES = [
 ]
 SPELLINGS = ["x", "o.x", "(SELECT x)", "x.abs()", "list_transform([0], lambda v: v + x)[1]"]
 SPELLINGS += ["CAST(hash(o) % 9 AS INTEGER)", "(SELECT o.*)"]  # The outer query's whole row.
-SPELLINGS += ["list_transform([{'x': 5}], lambda o: o.x)[1]"]
+SPELLINGS += ["list_transform([{'x': 5}], lambda o: o.x)[1]", "(SELECT max(x))"]
 
 
 def subqueries() -> Iterator[str]:
@@ -185,6 +185,7 @@ def test_closed_subquery_reads_no_outer_column() -> None:
         "SELECT list_transform([k], lambda v: v.abs() + k) FROM a",
         "SELECT k FROM a JOIN a AS c USING (k)",
         "SELECT o.* FROM has_x AS o",
+        "SELECT 1 FROM has_x WHERE (SELECT sum(j * x) + count(*) FILTER (j > x) FROM b) > 1",
         "SELECT abs(x) FROM has_x AS o GROUP BY 1 HAVING abs(x) > 1",
         "SELECT sum(x) AS x FROM has_x AS o HAVING x > 1",
     ],
