@@ -64,7 +64,7 @@ def _queries(axes: Any, measured: Sequence[Measurement]) -> None:
         axes.plot((start, start + length), (alone, alone), color=_CALM, linewidth=1, linestyle=":")
         axes.plot((start, start + length), (p99, p99), color=_LINE, linewidth=1.4)
         ticks.append(start + length / 2)
-        names.append(step.name if step.attack is None else f"during {step.name}")
+        names.append(step.name if step.attack is None else f"during\n{step.name}")
         start += length + _GAP_SECONDS
     axes.set_yscale("log")
     axes.yaxis.set_major_formatter(lambda value, _: f"{value:g}")
@@ -90,7 +90,7 @@ def _percentiles(axes: Any, measured: Sequence[Measurement], limits: Limits) -> 
     attacked = [step for step in measured if step.attack is not None]
     for place, step in enumerate(attacked):
         passed = all(v.has_passed for v in verdicts([step], limits))
-        axes.bar(place, step.ratio, width=0.55, color=_CALM if passed else _OVER)
+        axes.bar(place, step.ratio, width=0.7, color=_CALM if passed else _OVER)
         throughput = (
             f"\nkeeps {step.throughput_ratio:.0%}" if step.throughput_ratio is not None else ""
         )
@@ -120,7 +120,7 @@ def _percentiles(axes: Any, measured: Sequence[Measurement], limits: Limits) -> 
     highest = max((step.ratio for step in attacked), default=1.0)
     axes.set_ylim(0, max(highest, limits.ratio or 0.0) * 1.3)
     axes.set_xlim(-0.6, max(len(attacked), 1) - 0.2)
-    axes.set_xticks(range(len(attacked)), [f"during {step.name}" for step in attacked])
+    axes.set_xticks(range(len(attacked)), [f"during\n{step.name}" for step in attacked])
     axes.tick_params(axis="x", length=0)
     axes.set_ylabel("p99 / baseline")
     _style_axes(axes)
