@@ -194,8 +194,8 @@ class Names:
             if not own.issuperset(member.source for member in scope.members):
                 break
             if sources := scope.owners(column):
-                is_certain = all(one.output.is_complete for one in sources)
-                is_certain = is_certain and (scope is joined or id(node) not in self._lifted)
+                may_move = scope is not joined and id(node) in self._in_outer_aggregates
+                is_certain = all(one.output.is_complete for one in sources) and not may_move
                 is_alias = scope is joined and _is_alias(column, joined) and _prefers_alias(node)
                 if is_certain and (is_alias or id(node) not in self._ungrouped):
                     return True
@@ -209,7 +209,7 @@ class Names:
         return _prefers_alias(node) or not self._outer_may_have(node, {alias})
 
     @cached_property
-    def _lifted(self) -> frozenset[int]:
+    def _in_outer_aggregates(self) -> frozenset[int]:
         """The IDs of the nodes in aggregates that read no column of the SELECT they are in.
 
         Such an aggregate belongs to the nearest outer query that has its names and allows it.
