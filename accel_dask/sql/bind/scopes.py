@@ -233,22 +233,23 @@ class Names:
             # A plain result column is a grouping key, or else the query is invalid.
             lists = (one.expressions for one in (select, *clauses_of(select, "group")))
             items = [bare(item) for one in lists for item in one]
-            keys, texts = {*map(find, items)} - {None}, {*map(self._fixed_text, items)} - {""}
+            keys = {*map(find, items)} - {None}
+            key_calls = {*map(self._call_sql, items)} - {""}
             for node in filter(_is_name, having.walk()):
                 is_direct, key = node.parent_select is select, find(node)
-                is_grouped = is_in_aggregate(node) or self._fixed_text(node.parent) in texts
+                is_grouped = is_in_aggregate(node) or self._call_sql(node.parent) in key_calls
                 if key not in keys and not (is_direct and is_grouped):
                     is_other = key and all(key[0] is not one.source for one in members)
                     found.update(() if is_other else [id(node)])
         return frozenset(found)
 
-    def _fixed_text(self, node: exp.Expr | None) -> str:
+    def _call_sql(self, node: exp.Expr | None) -> str:
         """Return the SQL of a call such as `lower(x)`, whose arguments are all columns, or ''."""
         if node is None or not called(node) or not (span := span_of(node)):
             return ""
-        is_fixed = all(isinstance(one, exp.Column) for one in node.iter_expressions())
-        is_fixed = is_fixed and not isinstance(node.parent, exp.Dot)
-        return self.parsed.text[span[0] : span[1]] if is_fixed else ""
+        has_only_columns = all(isinstance(one, exp.Column) for one in node.iter_expressions())
+        has_receiver = isinstance(node.parent, exp.Dot)  # `r.f(x)` is not `f(x)`.
+        return self.parsed.text[span[0] : span[1]] if has_only_columns and not has_receiver else ""
 
     def _outer_may_have(self, node: exp.Expr, names: Set[str]) -> bool:
         """Return whether a query around the SELECT of `node` might make one of `names` visible."""
