@@ -18,12 +18,13 @@ from executor_builders import make_shard, make_spec, make_ticket, parameters
 
 from accel_dask.errors import DeadlineExceeded, InvalidQuery, MemoryLimit, RowLimit
 from accel_dask.executor.engine import generic_plans
+from accel_dask.executor.engine.constants import Parameterized, constants_of, split
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.generic_plans import (
     FIRST_TRIAL,
+    PARSED_RUN,
     SmallResult,
     is_trial,
-    parameterized,
     wins,
 )
 from accel_dask.model.serving.ticket import shard_relation
@@ -83,6 +84,17 @@ STATEMENTS = [
 ]
 
 
+RUNS_TO_TRIAL = PARSED_RUN + FIRST_TRIAL - 1
+_PARSER = duckdb.connect()
+
+
+def parameterized(sql: str) -> Parameterized | None:
+    pieces, literals = split(sql)
+    with _PARSER.cursor() as cursor:
+        constants = constants_of(pieces, cursor)
+    return constants and constants.replaced(literals)
+
+
 class Site:
     """An engine with one small shard, which statements name `t`."""
 
@@ -122,7 +134,7 @@ class Site:
 
     def repeat(self, sql: str) -> None:
         """Run `sql` until it has had its first trial."""
-        for _ in range(FIRST_TRIAL):
+        for _ in range(RUNS_TO_TRIAL):
             self.rows(sql)
 
     @property
@@ -151,6 +163,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 @pytest.fixture
 def unchecked(site: Site, monkeypatch: pytest.MonkeyPatch) -> Site:
     """Adopt every generic plan at once, so that no trial can hide a wrong result."""
+    monkeypatch.setattr(generic_plans, "PARSED_RUN", 1)
     monkeypatch.setattr(generic_plans, "FIRST_TRIAL", 1)
     monkeypatch.setattr(generic_plans, "wins", lambda *_: True)
     return site
@@ -183,41 +196,50 @@ def test_plan_keeps_nothing_of_earlier_values(unchecked: Site, template: str) ->
 @pytest.mark.parametrize(
     ("sql", "expected", "arguments"),
     [
-        ("x = 5 AND y IN ('a', 'a')", "x =  CAST($1 AS INTEGER) AND y IN ( $2,  $2)", "5|'a'"),
-        ("x > -03.5", "x >  CAST($1 AS DECIMAL(3,1))", "-03.5"),
-        ("x > 2.5e0", "x >  CAST($1 AS DOUBLE)", "2.5e0"),
-        ("(x>-3000000000)", "(x> $1)", "-3000000000"),
+        ("x = 5 AND y IN ('a', 'a')", "x = CAST($1 AS INTEGER) AND y IN ( $2 , $2 )", "5|'a'"),
+        ("x > -03.5", "x > CAST($1 AS DECIMAL(3,1))", "-03.5"),
+        ("x > 2.5e0", "x > CAST($1 AS DOUBLE)", "2.5e0"),
+        ("(x>-3000000000)", "(x> $1 )", "-3000000000"),
         ("d < date '2024-01-01' + 7", "d < CAST($1 AS date) + 7", "date '2024-01-01'"),
-        ("f(CAST(1.5 AS DOUBLE))", "f(CAST($1 AS DOUBLE))", "CAST(1.5 AS DOUBLE)"),
+        ("f(CAST(1.5 AS DOUBLE))", "f( CAST($1 AS DOUBLE) )", "CAST(1.5 AS DOUBLE)"),
+        ("f(4, 1::DECIMAL(9, 2))", "f(4, CAST($1 AS DECIMAL(9, 2)) )", "1::DECIMAL(9, 2)"),
+        ("d - INTERVAL '1 day'", "d - CAST($1 AS INTERVAL)", "INTERVAL '1 day'"),
+        ("\"é\" = ('é') OR é2=(-1)", '"é" = ( $1 ) OR é2=( CAST($2 AS INTEGER) )', "'é'|-1"),
     ],
 )
 def test_constants_become_parameters(sql: str, expected: str, arguments: str) -> None:
-    assert parameterized(sql) == (expected, arguments.split("|"))
+    found = parameterized(f"SELECT {sql}")
+    assert found is not None
+    assert (found.sql.split()[1:], found.arguments) == (expected.split(), arguments.split("|"))
 
 
 @pytest.mark.parametrize(
     "sql",
     [
-        "GROUP BY 1 ORDER BY 2 LIMIT 3",
+        "x, y GROUP BY 1 ORDER BY 2 LIMIT 3",
         "date_trunc('month', d)",
-        "INTERVAL '5' MONTH",
+        "INTERVAL '5' MONTH, INTERVAL 5 DAY",
         "x = 5 + tiny",
-        "x = 1. OR x = .5 OR x = 1e300 OR x = 1_000 OR x = 1.5 * y OR x = 1.5::INTEGER",
+        "x = 1. OR x = .5 OR x = 1e300 OR x = 1_000 OR x = 1.5 * y OR x = 1e+5 OR x = 0x11",
+        "x = -(1) OR x = ('1')::UUID OR x = TRY_CAST(1 AS BIGINT) OR x IN (1, y) OR x = true",
+        "x = 'a'\n'b' OR x = x'41' OR x = '[]'::DATE[] OR x = 1_1",
         "(j->'a') OR (j->>'b') OR (x << 2) OR f(a := 1, b => 2)",
-        "\"x = 5)\" || 'x = 5) WITH $1 ''DATE ''''2024-01-01''''), '",
+        "\"x = 5)\" || 'x = 5) WITH $1 ''DATE 2024-01-01), '",
     ],
 )
 def test_other_literals_stay(sql: str) -> None:
-    assert parameterized(sql) == (sql, [])
+    assert parameterized(f"SELECT {sql}") == (f"SELECT {sql}", [])
 
 
-@pytest.mark.parametrize("sql", ["x = ?", "x = $1", r"E'\' = 5)'", f"x IN {(*range(33),)}"])
-def test_statements_without_a_generic_plan(sql: str) -> None:
-    assert parameterized(sql) is None
+@pytest.mark.parametrize("sql", ["? = 1", "$1 = 1", "E'a' = 'a'", f"0 IN {(*range(33),)}"])
+def test_statements_without_a_generic_plan(unchecked: Site, sql: str) -> None:
+    values = parameters(a=pa.array([1])) if sql[0] in "?$" else b""
+    assert unchecked.rows(f"SELECT {sql} AS x", parameters=values)
+    assert unchecked.plans == 0
 
 
 def test_trials_become_rare() -> None:
-    assert [*filter(is_trial, range(1, 1100))] == [8, 16, 32, 64, 128, 256, 512, 768, 1024]
+    assert [*filter(is_trial, range(1, 1100))] == [4, 8, 16, 32, 64, 128, 256, 512, 768, 1024]
 
 
 def test_plan_must_be_faster_and_agree() -> None:
@@ -232,7 +254,7 @@ def test_plan_must_be_faster_and_agree() -> None:
 
 
 def test_recurring_statement_gets_a_plan(site: Site) -> None:
-    for number in range(FIRST_TRIAL + 3):
+    for number in range(RUNS_TO_TRIAL + 3):
         assert site.rows(f"SELECT id FROM t WHERE id = {number}").to_pylist() == [{"id": number}]
     assert (site.plans, site.reused) == (1, 3)
     site.rows("SELECT id FROM t WHERE id = 1", is_small=False)

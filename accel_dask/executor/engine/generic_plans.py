@@ -14,11 +14,11 @@ such *trial* if it has returned the same result in less time.
 from __future__ import annotations
 
 import contextlib
-import re
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from time import monotonic, perf_counter
 from typing import Final, NamedTuple
 
@@ -28,12 +28,16 @@ from duckdb.sqltypes import DuckDBPyType
 
 from accel_dask.executor.engine.batches import READ_ROWS
 from accel_dask.executor.engine.connections import close_cursor
+from accel_dask.executor.engine.constants import Constants, Parameterized, constants_of, split
 from accel_dask.executor.engine.errors import is_duckdb_error
+from accel_dask.executor.engine.statement import has_special_strings
 from accel_dask.executor.engine.streaming import open_stream
 from accel_dask.model.tenant import MIB
-from accel_dask.sql.lexer.rules import QUOTED_NAME, STRING
 
-FIRST_TRIAL: Final = 8
+PARSED_RUN: Final = 5
+"""The run in which a statement is parsed. That takes 0.5 ms, which a rare statement should save."""
+FIRST_TRIAL: Final = 4
+"""The run of the first trial, counted from `PARSED_RUN`."""
 _TRIAL_INTERVAL: Final = 256
 """The number of runs between two trials doubles from `FIRST_TRIAL` up to this number."""
 _MAX_SECONDS: Final = 0.02
@@ -41,86 +45,8 @@ _MEMORY_PER_PLAN: Final = 4 * MIB
 """An executor keeps one plan for this much of its memory. A typical plan uses 0.1 to 0.3 MiB."""
 _MAX_PLANS: Final = 256
 _MAX_LENGTH: Final = 16 * 1024
-_MAX_PARAMETERS: Final = 32
-"""Without the optimizer, DuckDB compares a value with each item of an IN list."""
-
-_PARSED_TYPE: Final = r"DATE|TIMESTAMP(?:TZ|\ WITH\ TIME\ ZONE)?|INTERVAL|UUID"
-_NUMBER_TYPE: Final = r"SMALLINT|INTEGER|BIGINT|DOUBLE|DECIMAL\(\d+, ?\d+\)"
-_PLAIN: Final = rf"(?:{STRING}|-?\d{{1,18}}(?:\.\d{{1,18}})?(?:[eE]-?\d\d?)?)"
-_END: Final = r"(?=\s*(?:[),]|$)|\s+(?:AND|AS|OR|THEN|GROUP|HAVING|ORDER|LIMIT)\b)"
-_CONSTANT: Final = re.compile(
-    rf"""{QUOTED_NAME}
-    | \bCAST\s*\(\s*{STRING}\s*AS\s+(?P<cast>{_PARSED_TYPE})\s*\)
-    | \bCAST\(-?\d+(?:\.\d+)?\ AS\ (?P<number>{_NUMBER_TYPE})\)
-    | \b(?P<prefix>{_PARSED_TYPE})\s*{STRING}(?:{_END}|(?=\s*[-+<=>]))
-    | {STRING}::(?P<suffix>{_PARSED_TYPE})(?:{_END}|(?=\s*[-+<=>]))
-    | (?P<plain>(?<=[\w\s)"])(?:=|<>|!=|[<>]=?)\s*{_PLAIN}{_END}
-        | \bBETWEEN\s+{_PLAIN}\s+AND\s+{_PLAIN}{_END}
-        | \bIN\s*\({_PLAIN}(?:,\s*{_PLAIN})*\))
-    | (?P<unsupported>[$?]|\bE')
-    | {STRING} | \w+""",
-    re.ASCII | re.IGNORECASE | re.VERBOSE,
-)
-"""Matches the constants that a parameter can replace, and skips names and other strings.
-
-Such a constant has an explicit type, or is an operand of a comparison. Elsewhere, a literal can be
-part of the syntax, as in `ORDER BY 1`, or its value can determine a type.
-
-The group `unsupported` matches the start of a parameter, or of a dollar-quoted or escape string.
-"""
-_LITERAL: Final = re.compile(_PLAIN, re.ASCII)
-
-
-class Parameterized(NamedTuple):
-    """A statement without its constants."""
-
-    sql: str
-    arguments: Sequence[str]
-    """The SQL of the constant that each of `$1`, `$2` and so on stands for."""
-
-
-def parameterized(sql: str) -> Parameterized | None:
-    """Return `sql` with parameters for its constants, or None if it cannot have a generic plan."""
-    if len(sql) > _MAX_LENGTH:
-        return None
-    # Equal constants share a parameter, so that a grouping key still matches its result column.
-    numbers: dict[str, int] = {}
-
-    def parameter(constant: str, kind: str) -> str:
-        number = numbers.setdefault(constant, len(numbers) + 1)
-        return f"CAST(${number} AS {kind})" if kind else f"${number}"
-
-    def operand(literal: re.Match[str]) -> str:
-        return " " + parameter(literal[0], _type_of(literal[0]))
-
-    pieces, copied = list[str](), 0
-    for match in _CONSTANT.finditer(sql):
-        if (group := match.lastgroup) is None:
-            continue
-        if group == "unsupported":
-            return None
-        is_plain = group == "plain"
-        new = _LITERAL.sub(operand, match[0]) if is_plain else parameter(match[0], match[group])
-        pieces += sql[copied : match.start()], new
-        copied = match.end()
-    text = "".join([*pieces, sql[copied:]])
-    return Parameterized(text, [*numbers]) if len(numbers) <= _MAX_PARAMETERS else None
-
-
-def _type_of(literal: str) -> str:
-    """Return the type to which the parameter for a compared `literal` is cast, or '' for none.
-
-    Without a cast, DuckDB binds the statement again unless the value has the type of the other
-    operand. A cast to the literal's own type avoids that, and cannot change a comparison's result.
-    """
-    if literal[0] == "'":
-        return ""
-    if "e" in literal.lower():
-        return "DOUBLE"
-    whole, _, fraction = literal.removeprefix("-").partition(".")
-    if fraction:
-        return f"DECIMAL({len(whole + fraction)},{len(fraction)})"
-    return "INTEGER" if int(whole) < 2**31 else ""
+_MAX_LITERALS: Final = 256
+_FORMS_PER_PLAN: Final = 4
 
 
 class SmallResult(NamedTuple):
@@ -147,6 +73,14 @@ def wins(generic: SmallResult, custom: SmallResult) -> bool:
 
 
 @dataclass(slots=True)
+class _Form:
+    """The statements that differ only in their literals."""
+
+    runs: int = 0
+    constants: Constants | None = None
+
+
+@dataclass(slots=True)
 class _Statement:
     runs: int = 0
     connection: duckdb.DuckDBPyConnection | None = None
@@ -167,6 +101,7 @@ class GenericPlans:
         self._new_cursor = new_cursor
         self._capacity = min(memory_bytes // _MEMORY_PER_PLAN, _MAX_PLANS)
         self._lock = threading.Lock()
+        self._form_of = lru_cache(_FORMS_PER_PLAN * self._capacity)(lambda _text: _Form())
         self._idle: OrderedDict[str, _Statement] = OrderedDict()
         """The statements that are not running, with the least recently used first."""
         self._deadlines: dict[duckdb.DuckDBPyConnection, float] = {}
@@ -181,7 +116,7 @@ class GenericPlans:
         Raises:
             duckdb.Error: If the custom plan fails in a trial.
         """
-        if (found := parameterized(sql)) is None:
+        if (found := self._parameterized(sql, cursor)) is None:
             return None
         with self._lock:
             statement = self._idle.pop(found.sql, None) or _Statement()
@@ -200,6 +135,18 @@ class GenericPlans:
             if not keeps_plan:
                 statement.discard_plan()
             self._put(found.sql, statement)
+
+    def _parameterized(self, sql: str, cursor: duckdb.DuckDBPyConnection) -> Parameterized | None:
+        if len(sql) > _MAX_LENGTH or has_special_strings(sql):
+            return None
+        pieces, literals = split(sql)
+        if len(literals) > _MAX_LITERALS:
+            return None
+        form = self._form_of("\0".join(pieces))
+        form.runs = runs = form.runs + 1
+        if runs == PARSED_RUN:
+            form.constants = constants_of(pieces, cursor)
+        return form.constants and form.constants.replaced(literals)
 
     def _run_generic(self, statement: _Statement, found: Parameterized) -> SmallResult | None:
         if is_new := statement.connection is None and is_trial(statement.runs):

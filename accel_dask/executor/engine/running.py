@@ -128,6 +128,7 @@ class RunningQuery:
         """Held while DuckDB is working on this query."""
         self._threads: Final = engine.part_threads if ticket.is_part else engine.threads
         self._changes_connection = ticket.measure or ticket.describe_only
+        self._read_rows = READ_ROWS
         self._is_small: Final = ticket.is_small and not ticket.measure and engine.spec.cold is None
         self._pending: deque[pa.RecordBatch] = deque()
         self._cpu: Final = CpuAccount()
@@ -401,6 +402,7 @@ class RunningQuery:
         if ticket.describe_only and values is None and statement.parameters:
             values = [None] * statement.parameters
         self._changes_connection |= statement.changes_connection
+        self._read_rows = READ_ELEMENTS if statement.has_unnest else READ_ROWS
         self._connection = self._engine.connections.acquire(self._inputs.tables)
         self._engine.workers.begin(is_small=self._is_small)
         cursor = self._connection.cursor
@@ -421,7 +423,7 @@ class RunningQuery:
             self._reader, types = relation.to_arrow_reader(1), relation.types
         else:
             sql = self._engine.zone_offsets.expand(step.sql)
-            self._reader, types = open_stream(cursor, sql, values, READ_ROWS)
+            self._reader, types = open_stream(cursor, sql, values, self._read_rows)
         sent, batches = self._typed_schema(self._reader.schema, types), []
         rows = size = 0
         is_last = False
@@ -459,8 +461,7 @@ class RunningQuery:
         if self._is_small and (result := self._engine.generic_plans.run(sql, cursor)):
             self._reader, types = result.rows.to_reader(), result.types
         else:
-            rows = READ_ELEMENTS if "unnest" in sql.lower() else READ_ROWS
-            self._reader, types = open_stream(cursor, sql, values, rows)
+            self._reader, types = open_stream(cursor, sql, values, self._read_rows)
         self._sent = self._sent_schema(self._reader.schema, types)
         self._compute()
 

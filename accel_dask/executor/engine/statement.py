@@ -64,6 +64,8 @@ class Select:
     """Whether the statement might change the connection's state. If so, the connection is not
     reused.
     """
+    has_unnest: bool = False
+    """Whether the statement might call `unnest`; see `READ_ELEMENTS`."""
 
 
 def check_select(sql: str) -> Select:
@@ -138,7 +140,8 @@ def _check(sql: str) -> Select:
             "gateway should have removed all comments."
         )
     _reject_internals(sql, code)
-    return Select(len(statements[0].named_parameters), bool(_CHANGES_CONNECTION.search(code)))
+    parameters, changes = len(statements[0].named_parameters), _CHANGES_CONNECTION.search(code)
+    return Select(parameters, bool(changes), "unnest" in code.lower())
 
 
 _check_cached: Final = lru_cache(maxsize=1000)(_check)
