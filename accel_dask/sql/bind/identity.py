@@ -17,7 +17,7 @@ from accel_dask.sql.tree import called
 Identity = tuple[Hashable, ...]
 
 
-def identity(node: exp.Expr, scope: SelectScope) -> Identity:
+def identity(node: exp.Expr, scope: SelectScope | None) -> Identity:
     """Return a value that is equal for two spellings of the expression `node` of one SELECT.
 
     Parentheses, the qualifiers and letter case of names, and the syntax of a cast make no
@@ -25,6 +25,7 @@ def identity(node: exp.Expr, scope: SelectScope) -> Identity:
     key. The identity of a resolved column is `(key,)`, where `key` is its `Key`.
 
     A name is resolved as a column if possible. The caller must exclude aliases that hide a column.
+    A constant expression needs no `scope`.
     """
     return tuple(_symbols(node, scope))
 
@@ -73,7 +74,7 @@ def notation(node: exp.Expr, scope: SelectScope) -> str | None:
     return derived_name(node, scope.names.parsed, name)
 
 
-def _symbols(root: exp.Expr, scope: SelectScope) -> Iterator[Hashable]:
+def _symbols(root: exp.Expr, scope: SelectScope | None) -> Iterator[Hashable]:
     """Yield a symbol for each node and each value of the tree `root`, in prefix order."""
     pending: list[tuple[object, bool]] = [(root, False)]
     while pending:
@@ -87,7 +88,7 @@ def _symbols(root: exp.Expr, scope: SelectScope) -> Iterator[Hashable]:
             yield node.lower() if isinstance(node, str) else node
         elif isinstance(node, exp.Column) and isinstance(node.this, exp.Identifier):
             # The names in a subquery belong to another scope.
-            key = None if is_nested else scope.underlying(node)
+            key = None if is_nested or scope is None else scope.underlying(node)
             yield key or (exp.Column, *(folded(part.name) for part in node.parts))
         elif isinstance(node, exp.Placeholder):
             yield exp.Placeholder, node.this or id(node)  # each `?` is a different parameter

@@ -10,6 +10,7 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.sql.bind.identity import identity
 from accel_dask.sql.bind.result_columns import unnested_time
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.constants import (
@@ -32,7 +33,7 @@ from accel_dask.sql.constants import (
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.functions.table import names_of
 from accel_dask.sql.nodes import has_only, unparenthesized
-from accel_dask.sql.tree import ParsedQuery, Values, called, parameter_of, span_of
+from accel_dask.sql.tree import ParsedQuery, Values, called, parameter_of
 
 Bounds = Sequence[Constant]
 """Two values that enclose all others apart from NULL, a single value, or nothing if unknown."""
@@ -65,8 +66,7 @@ def assumed[T: Hashable](
     numbers = [n for n in map(parameter_of, node.find_all(exp.Literal)) if n is not None]
     if not numbers or max(numbers) >= len(assumptions.examples) or not is_constant(node):
         return compute(())
-    span = span_of(node)
-    return span and assumptions.assume(compute, (parsed.text[slice(*span)], function, arguments))
+    return assumptions.assume(compute, (identity(node, None), function, arguments))
 
 
 def kind_of_constant(value: Constant) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Hashable, Iterable, Iterator, Set
 from copy import copy
 from dataclasses import replace
 from functools import cached_property
@@ -39,7 +39,7 @@ from accel_dask.sql.nodes import (
     unparenthesized,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
-from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery, called, span_of, whole_chain
+from accel_dask.sql.tree import CATALOG, Edit, ParsedQuery, called, whole_chain
 from accel_dask.sql.types import UNKNOWN, Type
 
 Key = tuple[str, str]
@@ -234,22 +234,14 @@ class Names:
             lists = (one.expressions for one in (select, *clauses_of(select, "group")))
             items = [bare(item) for one in lists for item in one]
             keys = {*map(find, items)} - {None}
-            key_calls = {*map(self._call_sql, items)} - {""}
+            key_calls = {*map(_plain_call, items)} - {None}
             for node in filter(_is_name, having.walk()):
                 is_direct, key = node.parent_select is select, find(node)
-                is_grouped = is_in_aggregate(node) or self._call_sql(node.parent) in key_calls
+                is_grouped = is_in_aggregate(node) or _plain_call(node.parent) in key_calls
                 if key not in keys and not (is_direct and is_grouped):
                     is_other = key and all(key[0] is not one.source for one in members)
                     found.update(() if is_other else [id(node)])
         return frozenset(found)
-
-    def _call_sql(self, node: exp.Expr | None) -> str:
-        """Return the SQL of a call such as `lower(x)`, whose arguments are all columns, or ''."""
-        if node is None or not called(node) or not (span := span_of(node)):
-            return ""
-        has_only_columns = all(isinstance(one, exp.Column) for one in node.iter_expressions())
-        has_receiver = isinstance(node.parent, exp.Dot)  # `r.f(x)` is not `f(x)`.
-        return self.parsed.text[span[0] : span[1]] if has_only_columns and not has_receiver else ""
 
     def _outer_may_have(self, node: exp.Expr, names: Set[str]) -> bool:
         """Return whether a query around the SELECT of `node` might make one of `names` visible."""
@@ -425,6 +417,18 @@ def _is_query(source: exp.Expr) -> bool:
 def _is_constant(source: exp.Expr) -> bool:
     """Return whether `source` is a constant series or a constant VALUES list."""
     return is_generated(source) and not source.find(exp.Column, exp.Dot, exp.Query)
+
+
+def _plain_call(node: exp.Expr | None) -> Hashable | None:
+    """Return the function and the arguments of a call on only columns, such as `lower(x)`."""
+    if node is None or not called(node) or isinstance(node.parent, exp.Dot):  # `r.f(x)` has an `r`.
+        return None
+    columns = [one for one in node.iter_expressions() if isinstance(one, exp.Column)]
+    if len(columns) < len([*node.iter_expressions()]):
+        return None
+    options = [one for one in node.args.items() if not isinstance(one[1], exp.Expr | list)]
+    names = [(one.arg_key, *(part.name for part in one.parts)) for one in columns]
+    return called(node), *options, *names
 
 
 def _is_alias(column: exp.Column, joined: Joined) -> bool:
