@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from sqlglot import exp
 
@@ -385,3 +385,23 @@ _LEAVES: Final[frozenset[type]] = frozenset(
     [exp.Identifier, exp.Literal, exp.Null, exp.Boolean, exp.DataType, str, bool]
 )
 """The types that cannot contain a name. A statement can have thousands of literals."""
+
+
+class Direction(NamedTuple):
+    """The direction of a sort key."""
+
+    is_descending: bool = False
+    nulls_first: bool = False
+
+    @classmethod
+    def of(cls, ordered: exp.Expr) -> Direction:
+        """Return the direction of an element of ORDER BY."""
+        return cls(bool(ordered.args.get("desc")), bool(ordered.args.get("nulls_first")))
+
+    @property
+    def sql(self) -> str:
+        """The words that follow the key, such as ` DESC`. The default direction has none."""
+        return " DESC" * self.is_descending + " NULLS FIRST" * self.nulls_first
+
+
+ASCENDING: Final = Direction()

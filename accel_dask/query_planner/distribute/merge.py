@@ -31,7 +31,6 @@ from accel_dask.query_planner.distribute.limits import enough_rows, is_projectio
 from accel_dask.query_planner.distribute.templates import Placeholders
 from accel_dask.query_planner.distribute.thresholds import SCORE, may_be_wanted
 from accel_dask.query_planner.distribute.ties import (
-    direction_of,
     first_rows,
     tie_breakers,
 )
@@ -51,7 +50,7 @@ from accel_dask.sql.bind.identity import same_expression
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import calls_and_columns
-from accel_dask.sql.nodes import bare, clauses_of, own_nodes, unparenthesized
+from accel_dask.sql.nodes import Direction, bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.tree import Edit
 
@@ -344,7 +343,7 @@ class Merge:
         """
         select = self.block.select
         for ordered in sort_elements(select):
-            by, direction = ordered.this, direction_of(ordered)
+            by, direction = ordered.this, Direction.of(ordered).sql
             positions = ordered_by(by, self._names.columns_of(select).order_names)
             if is_by_all(by):
                 part = merge = "ALL"

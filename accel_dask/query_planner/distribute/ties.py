@@ -25,7 +25,7 @@ from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Output
 from accel_dask.sql.calls import calls_in, returns_rows
 from accel_dask.sql.functions.table import UNREPEATABLE
-from accel_dask.sql.nodes import limit_of, unparenthesized
+from accel_dask.sql.nodes import Direction, limit_of, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
 from accel_dask.sql.types import Type
@@ -80,7 +80,7 @@ class FirstRows(NamedTuple):
         filtered = f" WHERE {given}" if given else ""
         keys = (
             f"SELECT {self.column} FROM {relation} AS {name}{filtered} "  # noqa: S608 - quoted names
-            f"ORDER BY 1{direction_of(self.ordered)} LIMIT {self.rows}"
+            f"ORDER BY 1{Direction.of(self.ordered).sql} LIMIT {self.rows}"
         )
         return f"({self.column} IN ({keys}) OR {self.column} IS NULL)"
 
@@ -237,9 +237,3 @@ def _column(by: exp.Expr, scope: SelectScope, result: Output) -> Column | None:
     origins = found.pop() if len(found) == 1 else ()
     (scan,) = scope.scans.values()
     return scan.route.columns[origins[0].place.column] if origins else None
-
-
-def direction_of(ordered: exp.Expr) -> str:
-    """Return the SQL for the direction of an ORDER BY element, such as ` DESC`, or ''."""
-    is_descending, has_nulls_first = (bool(ordered.args.get(n)) for n in ("desc", "nulls_first"))
-    return " DESC" * is_descending + " NULLS FIRST" * has_nulls_first

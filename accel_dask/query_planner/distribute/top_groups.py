@@ -22,7 +22,7 @@ from accel_dask.query_planner.distribute.clauses import (
 )
 from accel_dask.query_planner.distribute.partitioning import check_repeatable
 from accel_dask.query_planner.distribute.templates import Template
-from accel_dask.query_planner.distribute.ties import direction_of, tie_breakers
+from accel_dask.query_planner.distribute.ties import tie_breakers
 from accel_dask.query_planner.distribute.two_phase import KEY
 from accel_dask.sql.bind.identity import same_expression
 from accel_dask.sql.bind.result_columns import is_by_all, ordered_by
@@ -34,7 +34,15 @@ from accel_dask.sql.calls import (
     row_of,
     without_filter,
 )
-from accel_dask.sql.nodes import bare, clauses_of, conjuncts_of, own_nodes, unparenthesized
+from accel_dask.sql.nodes import (
+    ASCENDING,
+    Direction,
+    bare,
+    clauses_of,
+    conjuncts_of,
+    own_nodes,
+    unparenthesized,
+)
 from accel_dask.sql.tree import called, is_fixed_number
 from accel_dask.sql.types import DOUBLE, Kind
 
@@ -161,7 +169,7 @@ class _Reader:
             found = (n for n, key in enumerate(keys) if by is not None and self._is_same(by, key))
             if (number := next(found, None)) is None:
                 break
-            order.setdefault(number, direction)
+            order.setdefault(number, direction.sql)
         if not self._select.args.get("order"):
             order = dict.fromkeys(range(len(keys)), "")
         elements = ", ".join(f"{KEY}{number}{direction}" for number, direction in order.items())
@@ -170,12 +178,12 @@ class _Reader:
 
     def best_groups(self) -> BestGroups | None:
         bounds = [*filter(None, map(self._lower_bound, self._having))]
-        by, direction = next(self._sort_keys(), (None, ""))
-        best = self._score(by, "NULLS FIRST" in direction) if self._rows and by else None
+        by, direction = next(self._sort_keys(), (None, ASCENDING))
+        best = self._score(by, direction.nulls_first) if self._rows and by else None
         # A lower bound on the sort key removes only the last groups, so the LIMIT still applies.
         agreeing = [least for value, least in bounds if by and self._is_same(value, by)]
         if best and len(agreeing) == len(self._having):
-            is_best_first = ("DESC" in direction) != (best.combination is Combination.MIN)
+            is_best_first = direction.is_descending != (best.combination is Combination.MIN)
             if is_best_first and not (agreeing and best.combination in EXTREMES):
                 return best._replace(rows=self._rows, least=next(iter(agreeing), ""))
         for value, least in bounds:
@@ -183,12 +191,12 @@ class _Reader:
                 return best._replace(least=least)
         return None
 
-    def _sort_keys(self) -> Iterator[tuple[exp.Expr | None, str]]:
+    def _sort_keys(self) -> Iterator[tuple[exp.Expr | None, Direction]]:
         """Yield each sort key and tie breaker, or None if it is unknown, and its direction."""
         select = self._select
         items = [bare(item) for item in select.expressions]
         for ordered in sort_elements(select):
-            by, direction = ordered.this, direction_of(ordered)
+            by, direction = ordered.this, Direction.of(ordered)
             positions = ordered_by(by, self._names.columns_of(select).order_names)
             if is_by_all(by):
                 yield from ((item, direction) for item in items)
@@ -197,7 +205,7 @@ class _Reader:
                 yield (items[positions[0] - 1] if is_clear else None), direction
             else:
                 yield (None if self._has_alias(by) else by), direction
-        yield from ((items[position - 1], "") for position in tie_breakers(select, self._names))
+        yield from ((items[at - 1], ASCENDING) for at in tie_breakers(select, self._names))
 
     def _has_alias(self, node: exp.Expr) -> bool:
         """Return whether `node` might use an alias outside an aggregate."""

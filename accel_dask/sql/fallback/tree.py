@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.model.ids import DatasetId
+from accel_dask.sql.nodes import ASCENDING, Direction
 from accel_dask.sql.types import BOOLEAN, DATE, DOUBLE, TIMESTAMP, TIMESTAMPTZ, VARCHAR, Kind, Type
 
 AGGREGATES: Final = frozenset({"count_star", "count", "sum", "min", "max"})
@@ -39,6 +40,8 @@ class Node:
     """The subquery. The outer columns of an `exists` or `scalar` subquery are in `args`."""
     is_constant: bool = False
     """Whether this is a subquery column that has the same value in every row."""
+    direction: Direction = ASCENDING
+    """The direction of a window's `sort_key`."""
 
     @property
     def is_wide(self) -> bool:

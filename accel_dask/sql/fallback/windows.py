@@ -25,6 +25,7 @@ from accel_dask.sql.fallback.tree import (
     contains_window,
     reads_column,
 )
+from accel_dask.sql.nodes import Direction
 from accel_dask.sql.types import DOUBLE, NULL
 
 Read = Callable[[exp.Expr], Node]
@@ -40,6 +41,8 @@ class Over:
     partition: Node
     sort: Node
     frame: str
+    is_sliding: bool
+    """Whether rows leave the frame as it advances."""
 
     def apply(self, name: str, result: Node, *arguments: Node) -> Node:
         """Return the call of the window function `name`, with the type and size of `result`."""
@@ -61,8 +64,7 @@ class Over:
             return replace(node, args=tuple(map(self.aggregated, node.args)))
         if node.text:
             refuse(self.construct, "not all databases support DISTINCT in a window function")
-        is_sliding = bool(self.frame) and "UNBOUNDED PRECEDING" not in self.frame
-        if node.op == "sum" and node.type == DOUBLE and is_sliding:
+        if node.op == "sum" and node.type == DOUBLE and self.is_sliding:
             refuse(
                 self.construct,
                 "some databases subtract the doubles that leave a frame, which loses digits; cast "
@@ -79,9 +81,7 @@ def over_clause(node: exp.Window, read: Read) -> Over:
     sort = []
     for key in parts["order"].expressions if "order" in parts else ():
         check_arguments(key, "this", "desc", "nulls_first")
-        direction = "DESC" if key.args.get("desc") else "ASC"
-        nulls = "FIRST" if key.args.get("nulls_first") else "LAST"
-        sort.append(Node("sort_key", NULL, (read(key.this),), text=f"{direction} {nulls}"))
+        sort.append(Node("sort_key", NULL, (read(key.this),), direction=Direction.of(key)))
     for key in (*partition, *(one.args[0] for one in sort)):
         if not key.is_exact:
             refuse(construct, "a key is a double whose last digits depend on the database")
@@ -90,9 +90,9 @@ def over_clause(node: exp.Window, read: Read) -> Over:
     frame = _frame(parts["spec"], construct) if "spec" in parts else ""
     if frame and not sort:
         refuse(construct, "without ORDER BY, the frame depends on the order in which rows are read")
-    return Over(
-        construct, Node("partition", NULL, tuple(partition)), Node("sort", NULL, tuple(sort)), frame
-    )
+    is_sliding = bool(frame) and _bound(parts["spec"], "start")[0] > -math.inf
+    keys = Node("partition", NULL, tuple(partition)), Node("sort", NULL, tuple(sort))
+    return Over(construct, *keys, frame, is_sliding)
 
 
 def _parts(node: exp.Window) -> dict[str, exp.Expr]:

@@ -388,10 +388,7 @@ class Writer:
         self.require(Feature.WINDOWS)
         function, partition, sort = node.args
         keys = (
-            self.order_key(
-                self.expression(key.args[0]),
-                OrderKey(key, key.text.startswith("DESC"), key.text.endswith("FIRST")),
-            )
+            self.order_key(self.expression(key.args[0]), OrderKey(key, *key.direction))
             for key in sort.args
         )
         clauses = (

@@ -275,7 +275,7 @@ class _Printer:
             name += f" WHEN ({condition}) THEN ({result})"
         return f"{name} ELSE {self._listed(node.args.get('default')) or 'NULL'} END"
 
-    def _call(self, node: exp.Expr) -> str:
+    def _call(self, node: exp.Expr, shown: str = "") -> str:
         name = called(node)
         if name in CLOCK_WORDS and self._token(node).lower() == name:
             return self._token(node)
@@ -297,21 +297,21 @@ class _Printer:
         distinct = "DISTINCT " * (exp.Distinct in map(type, parts))
         order = self._listed(one for one in parts if type(one) is exp.Ordered)
         inside = f"{distinct}{', '.join(arguments)}{order and ' ORDER BY '}{order}"
-        return f"{_SHOWN.get(name) or _quoted_if_needed(name)}({inside})"
+        return f"{shown or _SHOWN.get(name) or _quoted_if_needed(name)}({inside})"
 
     def _window(self, node: exp.Window) -> str:
         """Print a call with a window that has no name, and no frame other than ROWS."""
         _require(has_only(node, "this", "partition_by", "order", "spec", "over"))
-        function = called(node.this.this if type(node.this) is exp.Filter else node.this)
-        _require(function)
+        call = node.this.this if type(node.this) is exp.Filter else node.this
+        _require(function := called(call))
         function += "_value" * (function in {"first", "last"})
         keys = self._listed(node.args.get("partition_by"))
         clauses = [keys and f"PARTITION BY {keys}", self._listed(node.args.get("order"))]
         if frame := node.args.get("spec"):
             _require(frame.text("kind").upper() == "ROWS" and not frame.args.get("exclude"))
             clauses += "ROWS BETWEEN", self._bound(frame, "start"), "AND", self._bound(frame, "end")
-        arguments = self.name(node.this).partition("(")[2]
-        return f"{function}({arguments} OVER ({' '.join(filter(None, clauses))})"
+        condition = "" if call is node.this else f" FILTER ({self.name(node.this.expression)})"
+        return f"{self._call(call, function)}{condition} OVER ({' '.join(filter(None, clauses))})"
 
     def _bound(self, frame: exp.WindowSpec, key: str) -> str:
         value = frame.args.get(key, "CURRENT ROW")
