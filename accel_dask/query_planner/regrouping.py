@@ -62,7 +62,7 @@ from accel_dask.sql.rewrites.pull_up import (
     required_span,
 )
 from accel_dask.sql.tree import Edit, is_fixed_number
-from accel_dask.sql.types import BIGINT, MAX_DIGITS, UUID, Kind, decimal
+from accel_dask.sql.types import BIGINT, UUID, Kind
 
 _MAX_BRANCHES: Final = 5
 _MAX_PARTIALS: Final = 64
@@ -70,7 +70,6 @@ _MAX_PARTIALS: Final = 64
 _EXACT_KEYS: Final = frozenset([Kind.BOOLEAN, Kind.DECIMAL, Kind.ENUM, Kind.INTEGER, Kind.TEXT])
 """Equal values of these kinds are identical, unlike 0.0 and -0.0 or one month and 30 days."""
 _LIST: Final = "accel_element"
-_NUMERIC: Final = decimal(MAX_DIGITS, 0)
 _MERGED_BY: Final = {"count": "sum", "count_star": "sum", "sum": "sum", "min": "min", "max": "max"}
 
 
@@ -155,8 +154,8 @@ class _Groups:
         """Return a value for each row, whose aggregate `function` equals that of `item`."""
         call, type_of = unparenthesized(item), self._names.type_of
         kind, inner = type_of(call), call.args.get("this")
-        if function == "sum" and type(call) is exp.Cast:  # The translators cast sums of integers.
-            require(kind in {BIGINT, _NUMERIC} and type_of(call.this).kind is Kind.INTEGER)
+        if function == "sum" and type(call) is exp.Cast:
+            require(kind.includes(BIGINT) and type_of(call.this).kind is Kind.INTEGER)
             value = self.row_value(call.this, function)
             return value if kind == BIGINT else Sql("CAST({} AS {})", value, kind.name)
         if function == "sum" and inner and type(call) is exp.Coalesce:

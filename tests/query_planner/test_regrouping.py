@@ -164,6 +164,15 @@ def test_statement_reads_only_rollups(gateway: PlanningGateway, sql: str, dialec
     assert set(world.relation(plan).fetchall()) == set(world.plain.sql(sql).fetchall())
 
 
+@pytest.mark.parametrize("kind", ["BIGINT", "HUGEINT", "DECIMAL(30, 2)", "DECIMAL(38, 0)"])
+def test_sum_can_have_any_wide_type(gateway: PlanningGateway, kind: str) -> None:
+    inner = f"SELECT shop, customer, sum(quantity)::{kind} AS q FROM web GROUP BY 1, 2"
+    sql, world = f"SELECT shop, sum(q) AS q FROM ({inner}) s GROUP BY 1", gateway.world
+    plan = gateway.plan(sql)
+    assert plan.datasets[0].rollup == "daily"
+    assert result(world.relation(plan)) == result(world.plain.sql(sql))
+
+
 @pytest.mark.parametrize(
     "sql",
     [

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.measures.expressions import typed
 from accel_dask.model.datasets.measures.syntax import NULL, Expression, number
-from accel_dask.sql.types import INTEGER, Kind
+from accel_dask.sql.types import INTEGER
 
 _ZERO: Final = number("0")
 _DIVISION_BY_ZERO: Final = Expression("//", (number("1"), _ZERO), type=INTEGER)
@@ -41,7 +41,7 @@ def without_errors(node: Expression) -> tuple[Expression, list[Check]] | None:
     Raises:
         UnsupportedExpression: If a rollup cannot compute one of the new expressions.
     """
-    checks: dict[tuple[str, _Path], Check] = {}
+    checks: dict[tuple[tuple[str, str], _Path], Check] = {}
 
     def visit(part: Expression, path: _Path, is_evaluated: bool) -> Expression:
         eager = _EAGER_OPERANDS.get(part.operator, len(part.operands)) if is_evaluated else 0
@@ -53,16 +53,25 @@ def without_errors(node: Expression) -> tuple[Expression, list[Check]] | None:
         part = replace(part, operands=tuple(operands))
         if not _can_fail(part):
             return part
-        (condition, failure), safe = _separated(part)
-        if any((part.key, path[:n]) in checks for n in range(len(path) + 1)):
+        if part.operator == "CAST":  # It always fails, so the innermost test is its condition.
+            if not path:
+                return part
+            path, (tested, is_true) = path[:-1], path[-1]
+            untrue = Expression("NOT", (tested,)), Expression("IS NULL", (tested,))
+            condition = tested if is_true else Expression("OR", untrue)
+            failure, safe = part, replace(part, operands=(NULL,))
+        else:
+            (condition, failure), safe, tested = *_separated(part), part.operands[1]
+        key = part.key, condition.key
+        if any((key, path[:n]) in checks for n in range(len(path) + 1)):
             return safe
-        tested = {column.key for test, _ in path for column in test.columns}
-        if not is_evaluated or any(column.key in tested for column in operands[-1].columns):
+        guarded = {column.key for test, _ in path for column in test.columns}
+        if not is_evaluated or not guarded.isdisjoint(_compared(tested)):
             return part
         for test, is_true in reversed(dict.fromkeys(path)):
             results = (condition, NULL) if is_true else (NULL, condition)
             condition = Expression("CASE", (test, *results))
-        checks[part.key, path] = Check(condition, failure)
+        checks[key, path] = Check(condition, failure)
         return safe
 
     if not any(map(_can_fail, node.walk())):
@@ -73,29 +82,33 @@ def without_errors(node: Expression) -> tuple[Expression, list[Check]] | None:
 
 
 def _can_fail(node: Expression) -> bool:
-    """Return whether `node` is an exact division, or a CASE whose first result always fails."""
+    """Return whether `node` is an exact division, or a cast of a string that is not a number."""
     if node.operator in {"//", "%"}:
         divisor = node.operands[1]
         is_guarded = divisor.operator == "nullif" and divisor.operands[1].key == "0"
         return node.type.is_exact and bool(divisor.columns) and not is_guarded
-    if node.operator != "CASE" or (result := node.operands[1]).operator != "CAST":
+    if node.operator != "CAST" or not node.type.is_exact:
         return False
-    text, is_integer = result.operands[0], result.type.kind is Kind.INTEGER
-    return is_integer and text.operator == "STRING" and not any(map(str.isdigit, text.value))
+    text = node.operands[0]
+    return text.operator == "STRING" and not any(map(str.isdigit, text.value))
 
 
-def _separated(node: Expression) -> tuple[Check, Expression]:
-    """Return the check of a node for which `_can_fail` holds, and the node without that error."""
-    first, second, *others = node.operands
-    if node.operator == "CASE":
-        check, second = Check(first, second), replace(second, operands=(NULL,))
-    else:
-        condition = Expression("=", (second, _ZERO))
-        if first.columns:
-            has_value = Expression("NOT", (Expression("IS NULL", (first,)),))
-            condition = Expression("AND", (condition, has_value))
-        check, second = Check(condition, _DIVISION_BY_ZERO), Expression("nullif", (second, _ZERO))
-    return check, replace(node, operands=(first, second, *others))
+def _compared(node: Expression) -> set[str]:
+    """Return the keys of the columns whose values `node` reads, other than to test for NULL."""
+    if not node.operands:
+        return {one.key for one in node.columns}
+    return set() if node.operator == "IS NULL" else set().union(*map(_compared, node.operands))
+
+
+def _separated(division: Expression) -> tuple[Check, Expression]:
+    """Return the check of `division`, and a division that returns NULL instead of failing."""
+    dividend, divisor = division.operands
+    condition = Expression("=", (divisor, _ZERO))
+    if dividend.columns:
+        has_value = Expression("NOT", (Expression("IS NULL", (dividend,)),))
+        condition = Expression("AND", (condition, has_value))
+    safe = replace(division, operands=(dividend, Expression("nullif", (divisor, _ZERO))))
+    return Check(condition, _DIVISION_BY_ZERO), safe
 
 
 def _typed(node: Expression) -> Expression:

@@ -52,7 +52,7 @@ from accel_dask.sql.rewrites.monotonic import Inverter
 from accel_dask.sql.rewrites.time_ranges import time_text
 from accel_dask.sql.time_zones import zone_names
 from accel_dask.sql.tree import called
-from accel_dask.sql.types import BIGINT, DOUBLE, NATIVE_TIMES, TIMESTAMP, TIMESTAMPTZ, Type
+from accel_dask.sql.types import BIGINT, DOUBLE, NATIVE_TIMES, TIMESTAMP, TIMESTAMPTZ, Kind, Type
 
 _TRUNCATED: Final = {
     **{grain: grain for grain in GRAINS},
@@ -96,8 +96,7 @@ _BUCKET_ORIGIN: Final = 10_959 * DAY_MICROSECONDS
 _MINUTE: Final = 60 * SECOND
 _SMALL: Final = 2**15
 """A whole number below this limit, such as a minute, keeps its value in a cast."""
-_WHOLE_DECIMAL: Final = Type.of("DECIMAL(18,0)")
-"""The type of a date part in PostgreSQL's dialect."""
+_SMALLINT: Final = Type.of("SMALLINT")
 _NANOSECOND: Final = Fraction(1, 1000)
 ERA: Final = 1461 * DAY_MICROSECONDS
 """Times are rounded to this length, so that one proof serves many statements."""
@@ -319,7 +318,8 @@ class BucketProof:
         bounds = None if value.roundings else _bounds(value)
         is_small = bounds is not None and max(map(abs, bounds)) < _SMALL
         # Like a DOUBLE, a DECIMAL has no integer division, and its quotient is a DOUBLE.
-        if to.this is exp.DType.DOUBLE or (is_small and declared_type(to) == _WHOLE_DECIMAL):
+        is_decimal = (kind := declared_type(to)).kind is Kind.DECIMAL and kind.includes(_SMALLINT)
+        if to.this is exp.DType.DOUBLE or (is_small and is_decimal):
             return _as_double(value)
         if is_small and is_plain_type(to, {exp.DType.INT}):
             return replace(value, form="integer")

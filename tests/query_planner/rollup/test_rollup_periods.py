@@ -481,6 +481,7 @@ duckdb | minute | round(minute($) / 15)
 duckdb | minute | CAST(minute($) / 15 AS INTEGER)
 duckdb | minute | CAST(minute($) / 15 AS DECIMAL(18, 0))
 duckdb | minute | CAST(minute($) AS DECIMAL(18, 0)) // 15
+duckdb | minute | CAST(minute($) AS DECIMAL(9, 2)) // 15
 duckdb | minute | floor((minute($) + 1) / 15)
 duckdb | month | date_diff('month', DATE '2025-01-15', $)
 duckdb | month | datediff('quarter', $, TIMESTAMP '2030-01-15 10:07')

@@ -131,6 +131,29 @@ def test_only_the_selected_rows_raise_the_error_of_a_measure(
             assert outcome(gateway, plan) == (kind, pytest.approx(value, rel=1e-12))
 
 
+@pytest.mark.parametrize(
+    "branches",
+    [
+        "WHEN items = 0 THEN {} ELSE price",
+        "WHEN items > 0 THEN price ELSE {}",
+        "WHEN nullif(items, 0) > 0 THEN price ELSE {}",
+        "WHEN currency = 1 THEN 0 WHEN items = 0 THEN {} ELSE price",
+    ],
+)
+@pytest.mark.parametrize("failure", ["CAST('no items' AS INTEGER)", "'no items'::DECIMAL(9, 2)"])
+def test_any_branch_can_raise_an_error(
+    scanning: PlanningGateway, branches: str, failure: str
+) -> None:
+    sql = f"SELECT sum(CASE {branches.format(failure)} END) FROM sales WHERE items >= "
+    rollup = required_rollup(scanning.plan(sql + "1"))
+    with planning_gateway(1, {"sales": [rollup]}, **SITE) as gateway:
+        passing, failing = gateway.plan(sql + "1"), gateway.plan(sql + "0")
+        assert passing.datasets[0].rollup == failing.datasets[0].rollup == "r"
+        assert outcome(gateway, passing) == outcome(scanning, scanning.plan(sql + "1"))
+        with pytest.raises(duckdb.ConversionException, match="no items"):
+            gateway.world.run(failing)
+
+
 @pytest.mark.parametrize("function", ["sum", "count", "min", "max"])
 @pytest.mark.parametrize("argument", ["currency // (items + 1)", "currency % (items + 1)"])
 def test_declared_quotient_needs_no_count_of_errors(
