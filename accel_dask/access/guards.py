@@ -19,9 +19,9 @@ from sqlglot import exp
 
 from accel_dask.access.leakproof import Conditions
 from accel_dask.access.merging import Table
-from accel_dask.model.sort_keys import SORT_KEY
 from accel_dask.sql.calls import calls_and_columns, runs_subquery
 from accel_dask.sql.compose import Sql, joined
+from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.nodes import clauses_of, conjuncts_of, opaque_part
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, span_of
@@ -47,8 +47,8 @@ def fits_guard(condition: exp.Expr, variable_lists: Container[int] = ()) -> bool
 
 
 def values_fit_guard(values: Iterable[str]) -> bool:
-    """Return False if the SQL of a literal or of a claim might be a long list."""
-    return all(sql.count(",") - sql.count(SORT_KEY) < _MAX_LIST for sql in values)
+    """Return False if the SQL of a literal or of a claim is a long list."""
+    return all(len(DUCKDB.items(sql)) <= _MAX_LIST for sql in values)
 
 
 class Guard(NamedTuple):

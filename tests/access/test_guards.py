@@ -167,6 +167,11 @@ def test_long_list_gets_a_subquery_whichever_statement_came_first(gateway: Plann
         assert ("OFFSET 0" in explain(plan)) == (50 in {values, owners})
 
 
+def test_commas_in_a_string_are_no_list(gateway: PlanningGateway) -> None:
+    sql = f"SELECT count(*) FROM t WHERE code::INTEGER = 1 AND code <> '{',' * 50}'"
+    assert "OFFSET 0" not in explain(gateway.plan(sql, user=user("columns")))
+
+
 def test_user_without_the_claim_sees_no_row(gateway: PlanningGateway) -> None:
     nobody = replace(user("claim"), claims=())
     plan = gateway.plan("SELECT count(*) FROM t WHERE code::INTEGER = 1", user=nobody)
