@@ -12,6 +12,8 @@ from typing import Final
 from accel_dask.model.datasets.snapshot import Column
 
 SCHEMA: Final = "system"
+SYSTEM_DATABASE: Final = "system_tables"
+"""The name of that schema in the catalog process. DuckDB reserves the name `system`."""
 DAY: Final = "day"
 """The name of the day column. Its value is stored in directory names, not in the log's files."""
 INSTANT: Final = "TIMESTAMP WITH TIME ZONE"

@@ -35,7 +35,6 @@ from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.admission.user_rates import UserRates
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
-from flightsql_gateway.pipeline.catalog.recognize import system_statement
 from flightsql_gateway.pipeline.catalog.system_tables import SystemTables
 from flightsql_gateway.pipeline.constant_statements import local_plan
 from flightsql_gateway.pipeline.describe import Description, Descriptions
@@ -552,8 +551,8 @@ class Pipeline:
         self._admit(running)
         parts, scope = self._parts, running.scope
         with unlocked():
-            if (statement := system_statement(query.sql, tenant)) is not None:
-                rows, parameter_count = parts.system_tables.execute(query, statement, scope)
+            if query.system_tables:
+                rows, parameter_count = parts.system_tables.execute(query, scope)
             else:
                 rows, parameter_count = parts.catalogs.execute(query, flavor, table, scope)
         running.release_slot()

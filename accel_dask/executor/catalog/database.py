@@ -22,7 +22,6 @@ from accel_dask.errors import (
 )
 from accel_dask.executor.catalog.messages import (
     MAX_RESULT_BYTES,
-    SYSTEM_DATABASE,
     VIEW_SOURCE,
     CatalogRequest,
     Reply,
@@ -32,6 +31,7 @@ from accel_dask.executor.engine.batches import plain_batch, plain_schema
 from accel_dask.executor.engine.engine import LOCK, SETTINGS
 from accel_dask.executor.engine.errors import is_duckdb_error, may_be_broken, translate
 from accel_dask.executor.engine.parameters import bind_values
+from accel_dask.model.system_tables import SYSTEM_DATABASE
 from accel_dask.model.tenant import MIB, Quota
 
 MEMORY_BYTES: Final = 256 * MIB

@@ -16,8 +16,6 @@ The catalog process has no data, so it must reject statements that read a view. 
 by finding this function in their plan. An empty table would also work as a placeholder, but users
 would see it in lists of tables.
 """
-SYSTEM_DATABASE: Final = "system_tables"
-"""The database that contains the system tables. DuckDB reserves the name `system`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

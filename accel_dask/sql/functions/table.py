@@ -46,6 +46,11 @@ CLOCK_WORDS: Final = frozenset(
 
 If a column has the same name as the keyword, the column takes precedence.
 """
+ZONE_FUNCTIONS: Final = CLOCK_FUNCTIONS | CLOCK_WORDS | {
+    "make_timestamptz", "strptime", "time_bucket", "timezone", "timezone_hour", "timezone_minute",
+    "to_timestamp", "try_strptime",
+}  # fmt: skip
+"""The functions that can create an instant or read the time zone."""
 IMPLIED_WORDS: Final = {"ago": "current_timestamp"}
 """The macros whose definitions contain one of `CLOCK_WORDS`, which a column can replace too."""
 SESSION_WORDS: Final = frozenset(

@@ -31,6 +31,7 @@ from accel_dask.sql.functions.table import (
     CLOCK_WORDS,
     EXTRACTIONS,
     TO_UNIX_TIME,
+    ZONE_FUNCTIONS,
     names_of,
 )
 from accel_dask.sql.nodes import BINARY_COMPARISONS, outermost
@@ -50,11 +51,6 @@ _NOT_REWRITTEN: Final = frozenset(
     {*CLOCK_FUNCTIONS, *CLOCK_WORDS, "make_timestamptz", "timezone_hour", "timezone_minute"}
     - {*_NOW, *_LOCAL_NOW}
 )
-ZONE_FUNCTIONS: Final = frozenset([
-    *_NOT_REWRITTEN, *_NOW, *_LOCAL_NOW, "timezone", "to_timestamp", "time_bucket", "strptime",
-    "try_strptime",
-])  # fmt: skip
-"""The functions that can create an instant or read the time zone."""
 FIELDS: Final = {"dow", "doy"} | names_of(
     "century", "day", "dayname", "dayofweek", "dayofyear", "decade", "hour", "isodow", "isoyear",
     "microsecond", "millisecond", "minute", "month", "monthname", "quarter", "second", "week",

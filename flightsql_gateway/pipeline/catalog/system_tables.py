@@ -40,7 +40,6 @@ from accel_dask.query_log.files import Partition, partition_of
 from accel_dask.query_log.reader import selected_schema, visible_rows
 from flightsql_gateway.observability.query_log.log import QueryLog, user_id_of
 from flightsql_gateway.pipeline.catalog.processes import CatalogResult, Catalogs
-from flightsql_gateway.pipeline.catalog.recognize import SystemStatement
 from flightsql_gateway.pipeline.catalog.state_tables import state_rows
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.pipeline.requests.query import Query
@@ -76,10 +75,8 @@ class SystemTables:
         self._changed = threading.Condition()
         self._reading: set[str] = set()
 
-    def execute(
-        self, query: Query, statement: SystemStatement, scope: CancelScope
-    ) -> CatalogResult:
-        """Run a query on system tables. `statement` is the result of `system_statement`.
+    def execute(self, query: Query, scope: CancelScope) -> CatalogResult:
+        """Run a query on its `system_tables`.
 
         Raises:
             PermissionDenied: If a user who is not an administrator reads one of `STATE_TABLES`.
@@ -89,8 +86,8 @@ class SystemTables:
             AccelError: See `Catalogs.execute`.
         """
         principal, tenant = query.principal, query.principal.tenant
-        of_state = [STATE_TABLES[name] for name in statement.tables if name in STATE_TABLES]
-        of_log = tuple(name for name in statement.tables if name not in STATE_TABLES)
+        of_state = [STATE_TABLES[name] for name in query.system_tables if name in STATE_TABLES]
+        of_log = tuple(name for name in query.system_tables if name not in STATE_TABLES)
         if of_state and not principal.is_admin:
             raise PermissionDenied(
                 f"User {principal.user} cannot read {SCHEMA}.{of_state[0].name}, because it "
@@ -110,7 +107,7 @@ class SystemTables:
 
         def run(rows: dict[str, bytes]) -> CatalogResult:
             request = CatalogRequest(
-                sql=statement.sql,
+                sql=query.sql,
                 parameters=query.parameters,
                 describe_only=query.describe_only,
                 system_rows=state | rows,
@@ -121,7 +118,7 @@ class SystemTables:
         if not of_log or query.describe_only or is_deleted:
             schemas = {name: selected_schema(Selection(table=name)) for name in of_log}
             return run({name: _stream(schema, []) for name, schema in schemas.items()})
-        survey = CatalogRequest(sql=statement.sql, survey=of_log, system_rows={})
+        survey = CatalogRequest(sql=query.sql, survey=of_log, system_rows={})
         while True:
             minute = _minute()
             selections = self._catalogs.send(tenant, survey, scope).selections

@@ -86,6 +86,8 @@ class Query(Struct, frozen=True, kw_only=True):
 
     Translation sets this field only if the statement reads no dataset.
     """
+    system_tables: tuple[str, ...] = ()
+    """The system tables that a catalog query reads. `sql` refers to them in `SYSTEM_DATABASE`."""
     constants: pa.RecordBatch | None = None
     """The result of a constant query, if it was already computed during translation."""
     verify: ColumnCheck | None = None

@@ -59,6 +59,10 @@ class Translation[D](Struct, frozen=True):
     """See `Query.reads_clock`."""
     explain: str = ""
     """`EXPLAIN` or `EXPLAIN ANALYZE`, if the client wants the plan instead of the rows."""
+    system_tables: tuple[str, ...] = ()
+    """See `Query.system_tables`."""
+    depends_on_zone: bool = False
+    """Whether the result of a catalog query might depend on `Request.time_zone`."""
 
 
 class Dialect[D](Protocol):

@@ -6,12 +6,15 @@ import re
 from typing import Final
 
 from accel_dask.errors import UnsupportedQuery
+from accel_dask.sql.frontends.duckdb.catalog import catalog_statement
 from accel_dask.sql.lexer.placeholders import with_numbers
 from accel_dask.sql.lexer.tokens import skip_comments
 from accel_dask.sql.tree import MAX_TEXT_BYTES
-from flightsql_gateway.pipeline.catalog.recognize import catalog_of
+from flightsql_gateway.pipeline.catalog.tables import comments
+from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 
+CATALOG: Final = CatalogFlavor("duckdb", comments)
 _EXPLAIN: Final = re.compile(r"EXPLAIN\b", re.IGNORECASE)
 _ANALYZE: Final = re.compile(r"ANALY[SZ]E\b|\(\s*+ANALY[SZ]E\s*+\)", re.IGNORECASE)
 
@@ -42,7 +45,16 @@ def classified(sql: str, context: TranslationContext) -> Translation[None]:
     explain, sql = split_explain(sql)
     if explain and split_explain(sql)[0]:
         raise UnsupportedQuery("EXPLAIN cannot be nested. Remove one EXPLAIN.")
-    return Translation(sql, None, catalog_of(sql, context.principal.tenant), explain=explain)
+    if (found := catalog_statement(sql, context.principal.tenant)) is None:
+        return Translation(sql, None, explain=explain)
+    return Translation(
+        found.sql,
+        None,
+        CATALOG,
+        explain=explain,
+        system_tables=found.system_tables,
+        depends_on_zone=found.depends_on_zone,
+    )
 
 
 def split_explain(sql: str) -> tuple[str, str]:

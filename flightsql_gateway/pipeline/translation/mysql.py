@@ -15,7 +15,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.model.system_tables import SCHEMA, system_table
+from accel_dask.model.system_tables import SYSTEM_DATABASE, system_table
 from accel_dask.query_planner.distribute.summaries import SUMMARY_COLUMNS
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.mysql.column_types import sql_type
@@ -126,6 +126,7 @@ class MySqlDialect(NamedTuple):
             verify=tables.check_unchanged,
             explain=f"EXPLAIN{' ANALYZE' * bool(query['analyze'])}" if query["explain"] else "",
             reads_clock=varies,
+            system_tables=tables.system_tables,
         )
 
 
@@ -138,6 +139,7 @@ class Tables:
         self._read: dict[DatasetId, DatasetRoute] = {}
         self._reads_metadata = self._reads_id = False
         self._now: dt.datetime | None = None
+        self.system_tables: tuple[str, ...] = ()
 
     @property
     def has_read_session(self) -> bool:
@@ -203,7 +205,9 @@ class Tables:
             return metadata_table(folded(name), self._dialect.session_rows(folded(name)), schema)
         if system := system_table(self._context.principal.tenant, folded(database), folded(name)):
             self._reads_metadata = True
-            return Relation(Sql("{}.{}", SCHEMA, identifier(system.name)), _outputs(system.columns))
+            self.system_tables = tuple(sorted({*self.system_tables, system.name}))
+            sql = Sql("{}.{}", SYSTEM_DATABASE, identifier(system.name))
+            return Relation(sql, _outputs(system.columns))
         route = self.route(database, name)
         self._read[route.dataset_id] = route
         sql = Sql("{}.{}", identifier(route.dataset_id.tenant), identifier(route.dataset_id.name))

@@ -61,7 +61,14 @@ class PostgresDialect(NamedTuple):
             result = structs.replace(result, sql=sql, columns=_SUMMARY, row=None)
         elif self.command:
             catalog = _CATALOG if result.reads_catalog else None
-            return Translation(result.sql, _PLAN, catalog, reads_clock=varies, explain=self.command)
+            return Translation(
+                result.sql,
+                _PLAN,
+                catalog,
+                reads_clock=varies,
+                explain=self.command,
+                system_tables=result.system_tables,
+            )
         if result.row is not None:
             values = [pa.array([value], pa.string()) for value in result.row]
             row = pa.record_batch(values, [column.name for column in result.columns])
@@ -74,6 +81,7 @@ class PostgresDialect(NamedTuple):
             catalog=_CATALOG if result.reads_catalog or not has_executor else None,
             verify=partial(_check_unchanged, context, session.datasets),
             reads_clock=varies,
+            system_tables=result.system_tables,
         )
 
     def session_context(self, context: TranslationContext) -> Context:

@@ -18,7 +18,7 @@ from flightsql_gateway.pipeline.requests.request import Request, TranslationCont
 from flightsql_gateway.pipeline.translation.clock import Clock, utc_now
 from flightsql_gateway.pipeline.translation.values import with_values
 from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones
-from flightsql_gateway.pipeline.translation.zones import with_zone
+from flightsql_gateway.pipeline.translation.zones import check_catalog_query, with_zone
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import Pins, check_names, split_as_of
 from flightsql_gateway.routing.transactions import Transaction
@@ -84,6 +84,7 @@ class TranslationStage:
             options=options,
             transaction=request.transaction,
             catalog=translation.catalog,
+            system_tables=translation.system_tables,
             constants=translation.constants,
             verify=translation.verify,
             reads_clock=translation.reads_clock,
@@ -94,7 +95,9 @@ class TranslationStage:
         )
         if query.parameters:
             query = with_values(query, self._planner, is_cancelled)
-        if request.time_zone != "UTC":
+        if request.time_zone != "UTC" and query.catalog is not None:
+            check_catalog_query(query, request.time_zone, is_dependent=translation.depends_on_zone)
+        elif request.time_zone != "UTC":
             query = with_zone(query, request.time_zone, self._planner, context, is_cancelled)
         return query, translation.description
 

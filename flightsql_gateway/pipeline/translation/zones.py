@@ -13,22 +13,17 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.sql import types
 from accel_dask.sql.frontends.duckdb.statement import Statement
-from accel_dask.sql.lexer.tokens import tokens
 from accel_dask.sql.rewrites.session_zone import (
-    ZONE_FUNCTIONS,
     ZoneTemplate,
     in_zone,
     moments,
     not_in_zone,
     zone_template,
 )
-from flightsql_gateway.pipeline.catalog.recognize import system_statement
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import TranslationContext
-
-_ZONE_WORDS = ZONE_FUNCTIONS | {"current_setting", "timestamptz", "timetz", "zone"}
 
 
 class _Compiled(NamedTuple):
@@ -36,6 +31,15 @@ class _Compiled(NamedTuple):
     tables: list[str]
     columns: list[Column]
     """The visible columns of `tables` that the template was compiled for."""
+
+
+def check_catalog_query(query: Query, zone: str, *, is_dependent: bool) -> None:
+    """Reject a catalog query that could have another result in `zone`. It has no tree to rewrite.
+
+    `is_dependent` is the front end's `Translation.depends_on_zone`.
+    """
+    if is_dependent or types.TIMESTAMPTZ in _parameter_kinds(query.parameters):
+        raise not_in_zone("A catalog query that involves timestamps or time zone settings", zone)
 
 
 def with_zone(
@@ -53,15 +57,6 @@ def with_zone(
         QueryError: If the statement is invalid or cannot be rewritten.
     """
     parameters = _parameter_kinds(query.parameters)
-    if query.catalog is not None:
-        # Only the catalog process parses such a statement, so there is no tree.
-        uses_zone = any(folded(text.strip('"')) in _ZONE_WORDS for _, text in tokens(query.sql))
-        reads_system_table = system_statement(query.sql, query.principal.tenant) is not None
-        if reads_system_table or uses_zone or types.TIMESTAMPTZ in parameters:
-            raise not_in_zone(
-                "A catalog query that involves timestamps or time zone settings", zone
-            )
-        return query
     tenant, statement = query.principal.tenant, query.explained().statement()
     cache, fingerprint = planner.caches[tenant], statement.fingerprint
     inputs = zone, query.principal.roles, moments(fingerprint.literals), *parameters

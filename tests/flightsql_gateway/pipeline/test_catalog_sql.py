@@ -26,12 +26,11 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
-from flightsql_gateway.pipeline.catalog.recognize import DUCKDB
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
-from flightsql_gateway.pipeline.translation.duckdb import DuckDbDialect
+from flightsql_gateway.pipeline.translation.duckdb import CATALOG, DuckDbDialect
 
 pytestmark = pytest.mark.conformance
 
@@ -104,6 +103,7 @@ def process_of(world: World, tenant: str) -> psutil.Process:
         "SELECT current_setting('TimeZone'), current_schema(), current_database()",
         # These resemble catalog queries but read datasets.
         'SELECT "show" FROM ratings',
+        "SELECT 1 IS DISTINCT FROM system.usage AS d FROM (FROM ratings) system(usage)",
         "SELECT count(*) AS n FROM flights WHERE carrier <> 'information_schema.tables' -- show",
     ],
 )
@@ -196,7 +196,7 @@ def test_idle_process_is_evicted_at_the_limit(world: World) -> None:
     call = watch.open(lambda: False, time.monotonic() + 100, "too long")
     for tenant in ("acme", "order"):
         catalogs.execute(
-            query(world, "SHOW TABLES", tenant), DUCKDB, world.app.routing.current(), call
+            query(world, "SHOW TABLES", tenant), CATALOG, world.app.routing.current(), call
         )
         assert [process.cmdline()[-1] for process in processes() - before] == [tenant]
     catalogs.close()

@@ -113,7 +113,7 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
     _LEXICON = POSTGRES
     _DIVIDER = Divider(POSTGRES, '"', ["or"])
     _NOT_INPUTS = frozenset(
-        ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "defer"]
+        ["parameters", "datasets", "reads_catalog", "system_tables", "new_alias", "spend", "defer"]
     )
 
     def split(self, text: str, compile_lock: LockProvider = nullcontext) -> tuple[Statement, ...]:

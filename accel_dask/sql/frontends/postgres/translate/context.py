@@ -50,6 +50,7 @@ class Context:
     datasets: dict[str, Sequence[Column]] = field(default_factory=dict)
     """The columns of each dataset that the statement reads, by dataset name."""
     reads_catalog: bool = False
+    system_tables: set[str] = field(default_factory=set)
     defer: Callable[[int, Any], Any] | None = None
     """Returns the `Value` for a marker of the translation cache, given its index and `Scope`."""
     _aliases: int = 0

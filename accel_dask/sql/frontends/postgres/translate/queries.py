@@ -66,6 +66,7 @@ class Translation(Struct, frozen=True):
     sql: str
     columns: tuple[Field, ...]
     reads_catalog: bool
+    system_tables: tuple[str, ...]
     row: tuple[str | None, ...] | None
     """The query's result, if it is known without running the query. Such a result is a single row
     of constants. An example is `SELECT 1`, which drivers send to test a connection.
@@ -105,6 +106,7 @@ def translate(query: QueryTree, context: Context) -> Translation:
         sql,
         columns,
         context.reads_catalog,
+        tuple(sorted(context.system_tables)),
         tuple(value.text for value in values) if is_row else None,
     )
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
-from accel_dask.model.system_tables import system_table
+from accel_dask.model.system_tables import SYSTEM_DATABASE, system_table
 from accel_dask.sql.compose import Sql, identifier, joined, number
 from accel_dask.sql.frontends.constructs import Reference, Series, Unnest
 from accel_dask.sql.frontends.postgres import types
@@ -133,8 +133,9 @@ class Tables:
             return replace(self._catalog_table(key, alias), qualifiable=frozenset([name]))
         if (system := system_table(tenant, schema, name)) is not None:
             context.reads_catalog = True
+            context.system_tables.add(name)
             kinds = {column.name: types.of_engine(column.type) for column in system.columns}
-            table = _table(Sql("{}.{}", schema, identifier(name)), alias, kinds)
+            table = _table(Sql("{}.{}", SYSTEM_DATABASE, identifier(name)), alias, kinds)
             return replace(table, qualifiable=frozenset([name]))
         if schema not in (tenant, "public") and (schema or not searches(context.settings, tenant)):
             raise UnknownTable(
