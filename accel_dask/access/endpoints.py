@@ -1,4 +1,4 @@
-"""Checks the statement of an endpoint, and infers the types of its parameters.
+"""Checks the statement of an endpoint, infers the types of its parameters, and fills them in.
 
 A tenant's administrator can define endpoints through a gateway. The statement is therefore only
 parsed and bound here. Unlike a view, it is never given to a DuckDB instance outside an executor.
@@ -9,21 +9,30 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.access.parameters import literals, numbered, parameter_test, placeholder_names
+from accel_dask.access.parameters import (
+    Arguments,
+    check_names,
+    literals,
+    numbered,
+    parameter_test,
+    placeholder_names,
+)
 from accel_dask.access.relations import names_of, parse_definition
 from accel_dask.access.schema import Schema
 from accel_dask.errors import InvalidQuery, NotResident, QueryError
 from accel_dask.model.access.endpoints import Endpoint, Parameter
+from accel_dask.model.ids import TenantId
 from accel_dask.sql.bind.inference import declared_type
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.bind.unknown_columns import check_columns
 from accel_dask.sql.nodes import BINARY_COMPARISONS, outermost
 from accel_dask.sql.printers.duckdb import placeholders
-from accel_dask.sql.tree import ParsedQuery
+from accel_dask.sql.tree import ParsedQuery, span_of
 from accel_dask.sql.types import Kind, Type, without_enums
 
 _COMPARISONS: Final = (*BINARY_COMPARISONS, exp.Between, exp.In, exp.Like, exp.ILike)
@@ -38,11 +47,15 @@ def parse_endpoint(endpoint: Endpoint) -> ParsedQuery:
     Raises:
         QueryError: If the gate rejects it, or a placeholder could select a table or a column.
     """
-    sql, count = numbered(endpoint.sql)
-    parsed = parse_definition(sql, endpoint.tenant)
+    return _parse(endpoint.sql, endpoint.tenant)
+
+
+def _parse(definition: str, tenant: TenantId) -> ParsedQuery:
+    sql, count = numbered(definition)
+    parsed = parse_definition(sql, tenant)
     if parsed.marks and not count:
         raise InvalidQuery("The placeholders of an endpoint need names, as in $region.")
-    # Values are written where the lexer finds placeholders, so the parser must find the same ones.
+    # The lexer supplies the names of the placeholders, so the parser must find the same ones.
     uses = placeholders(parsed)
     if not len(uses) == len(parsed.marks) == count or any(_is_name(node) for node, _ in uses):
         raise InvalidQuery("A placeholder can stand only for a value, not for a table or column.")
@@ -143,3 +156,71 @@ def _widened(kind: Type) -> str:
         return "BIGINT"
     # The labels of an ENUM can be hidden from a caller, and can change with each publish.
     return "DOUBLE" if kind.kind is Kind.FLOAT else without_enums(kind.name)
+
+
+def statement_for(endpoint: Endpoint, arguments: Arguments) -> str:
+    """Return the endpoint's statement with a literal in place of each placeholder.
+
+    Raises:
+        InvalidRequest: If a parameter is unknown, missing or invalid. The message names it.
+        QueryError: See `parse_endpoint`. The message can reveal the statement.
+    """
+    check_names(endpoint, arguments)
+    values = {one.name.lower(): (one, literals(one, arguments)) for one in endpoint.parameters}
+    text, uses = _template(endpoint.sql, endpoint.tenant)
+    pieces, position = list[str](), 0
+    for start, last, key, is_in_list, condition in uses:
+        if start < position:  # It is part of a condition that has been removed.
+            continue
+        parameter, items = values[key]
+        sql, end = ", ".join(items) or "NULL", last
+        if condition:  # The planner would neither prune nor use a rollup for an optional filter.
+            sql, end = ("", condition[0]) if items else ("TRUE", condition[1])
+        elif items and parameter.is_list and not is_in_list:
+            sql = f"[{sql}]"
+        # The spaces keep a value from merging with an adjacent token.
+        pieces += text[position:start], " ", sql, " "
+        position = end
+    return "".join(pieces) + text[position:]
+
+
+class _Use(NamedTuple):
+    """One occurrence of a parameter in a statement."""
+
+    start: int
+    end: int
+    key: str
+    is_in_list: bool
+    """Whether it is an item of a list, as in `IN ($name, 'US')`."""
+    condition: tuple[int, int] | None
+    """If it begins `($name IS NULL OR condition)`, the start and end of that condition."""
+
+
+@lru_cache(maxsize=1024)
+def _template(sql: str, tenant: TenantId) -> tuple[str, list[_Use]]:
+    """Return the statement as the gate has normalized it, and the parameters in that text."""
+    parsed, names, uses = _parse(sql, tenant), placeholder_names(sql), []
+    for (node, number), mark in zip(placeholders(parsed), parsed.marks, strict=True):
+        is_item = isinstance(node.parent, exp.In) and node.arg_key == "expressions"
+        uses.append(_Use(mark.start, mark.end, names[number].lower(), is_item, _condition(node)))
+    return parsed.text, uses
+
+
+def _condition(node: exp.Expr) -> tuple[int, int] | None:
+    """Return the span of `condition`, if `node` begins the filter `(node IS NULL OR condition)`."""
+    test = node.parent
+    if not isinstance(test, exp.Is) or not isinstance(test.expression, exp.Null):
+        return None
+    first = test.parent
+    if not isinstance(first, exp.Or) or first.this is not test or test.args.get("negate"):
+        return None
+    chain = first
+    while isinstance(chain.parent, exp.Or) and chain.arg_key == "this":
+        chain = chain.parent
+    if not isinstance(group := chain.parent, exp.Paren):
+        return None
+    # Elsewhere, the text of the filter can be part of a column's name.
+    is_in_where = isinstance(outermost(group, exp.And, exp.Or, exp.Paren).parent, exp.Where)
+    follows_and = isinstance(group.parent, exp.And) and group.arg_key == "expression"
+    start, end = span_of(first.expression), span_of(chain)
+    return (start[0], end[1]) if start and end and (is_in_where or follows_and) else None

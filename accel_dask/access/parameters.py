@@ -1,8 +1,8 @@
-"""Checks the arguments of a call to an endpoint, and writes them into its statement.
+"""Checks the arguments of a call to an endpoint, and converts them to literals.
 
 The planner prunes shards and chooses rollups by a statement's literals, so each value becomes a
 literal. A value is accepted only if it is a plain spelling of the parameter's type, and a string is
-always quoted. `endpoints` has checked that each placeholder is in the position of a value.
+always quoted. `endpoints` writes the literals into the statement.
 """
 
 from __future__ import annotations
@@ -11,15 +11,14 @@ import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final
 
 from accel_dask.access.claims import value_test
 from accel_dask.errors import InvalidRequest
 from accel_dask.model.access.endpoints import Endpoint, Parameter
 from accel_dask.model.names import did_you_mean, quoted_text
 from accel_dask.sql.lexer.placeholders import placeholders, with_numbers
-from accel_dask.sql.lexer.tokens import code_tokens, without_terminator
+from accel_dask.sql.lexer.tokens import without_terminator
 from accel_dask.sql.types import Kind, Type
 
 MAX_VALUES: Final = 200
@@ -28,9 +27,6 @@ MAX_CHARACTERS: Final = 1000
 """The maximum length of one value."""
 _TEXT: Final = re.compile(rf"[^\0\ud800-\udfff]{{0,{MAX_CHARACTERS}}}")
 _FLOAT: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
-_BEFORE_FILTER: Final = (["where", "("], ["and", "("])
-_QUERY_WORDS: Final = frozenset(["select", "with", "from", "values"])
-_NESTING: Final = dict.fromkeys("([{", 1) | dict.fromkeys(")]}", -1)
 _FORMS: Final = {
     "BOOLEAN": "true or false",
     "DATE": "such as 2026-03-01",
@@ -83,33 +79,14 @@ def numbered(sql: str) -> tuple[str, int]:
     return with_numbers(sql), count
 
 
-def statement_for(endpoint: Endpoint, arguments: Arguments) -> str:
-    """Return the endpoint's statement with a literal in place of each placeholder.
-
-    Raises:
-        InvalidRequest: If a parameter is unknown, missing or invalid. The message names it.
-    """
+def check_names(endpoint: Endpoint, arguments: Arguments) -> None:
+    """Raise InvalidRequest if `arguments` has a name that is not a parameter of `endpoint`."""
     names = [parameter.name for parameter in endpoint.parameters]
     for name in arguments:
         if name not in names:
             listed = f"Its parameters are {', '.join(names)}." if names else "It has no parameters."
             hint = did_you_mean(name, names) or f". {listed}"
             raise InvalidRequest(f"Endpoint {endpoint.name} has no parameter {name[:100]!r}{hint}")
-    values = {one.name.lower(): (one, literals(one, arguments)) for one in endpoint.parameters}
-    pieces, position = list[str](), 0
-    for start, last, key, is_in_list, condition in _uses(endpoint.sql):
-        if start < position:  # It is part of a condition that has been removed.
-            continue
-        parameter, items = values[key]
-        sql, end = ", ".join(items) or "NULL", last
-        if condition:  # The planner would neither prune nor use a rollup for an optional filter.
-            sql, end = ("", condition[0]) if items else ("TRUE", condition[1])
-        elif items and parameter.is_list and not is_in_list:
-            sql = f"[{sql}]"
-        # The spaces keep a value from merging with an adjacent token.
-        pieces += endpoint.sql[position:start], " ", sql, " "
-        position = end
-    return "".join(pieces) + endpoint.sql[position:]
 
 
 def literals(parameter: Parameter, arguments: Arguments) -> list[str]:
@@ -149,52 +126,3 @@ def _literal(kind: Type, value: str) -> str:
     if kind.kind in {Kind.TEXT, Kind.ENUM}:
         return quoted_text(value)
     return f"CAST({quoted_text(value)} AS {kind})"
-
-
-class _Use(NamedTuple):
-    """One occurrence of a parameter in a statement."""
-
-    start: int
-    end: int
-    key: str
-    is_in_list: bool
-    """Whether it is an item of a list, as in `IN ($name, 'US')`."""
-    condition: tuple[int, int] | None
-    """If it begins `($name IS NULL OR condition)`, the start and end of that condition."""
-
-
-@lru_cache(maxsize=1024)
-def _uses(sql: str) -> list[_Use]:
-    found = list(code_tokens(sql))
-    words = [token.text.lower() for token in found]
-    indexes, uses = {token.start: at for at, token in enumerate(found)}, []
-    for start, end, key in placeholders(sql):
-        at, condition = indexes[start], None  # `$` and the name are separate tokens.
-        before, after = words[max(at - 2, 0) : at], words[at + 2 : at + 5]
-        if before in _BEFORE_FILTER and after == ["is", "null", "or"]:
-            closing = _end_of_expression(words, at + 5)
-            condition = (found[at + 4].end, found[closing].start) if closing else None
-        previous, following = "".join(before[-1:]), "".join(after[:1])
-        is_item = previous in {"(", ","} and following in {")", ","} and _is_in_list(words, at)
-        uses.append(_Use(start, end, str(key), is_item, condition))
-    return uses
-
-
-def _is_in_list(words: Sequence[str], position: int) -> bool:
-    """Return whether the innermost parentheses around a word are those of a list after IN."""
-    depth = 0
-    for at in range(position - 1, 0, -1):
-        depth -= _NESTING.get(words[at], 0)
-        if depth < 0:
-            return words[at - 1 : at + 1] == ["in", "("] and words[at + 1] not in _QUERY_WORDS
-    return False
-
-
-def _end_of_expression(words: Sequence[str], start: int) -> int:
-    """Return the index of the parenthesis that closes one expression, or 0 if a comma follows."""
-    depth = 0
-    for at, word in enumerate(words[start:], start):
-        if depth == 0 and word in {")", ","}:
-            return at if word == ")" else 0
-        depth += _NESTING.get(word, 0)
-    return 0

@@ -18,7 +18,7 @@ from http_world import client_of
 from starlette.routing import Route
 from web_tokens import Signer
 
-from accel_dask.access.parameters import statement_for
+from accel_dask.access.endpoints import statement_for
 from accel_dask.errors import PermissionDenied
 from accel_dask.metastore.keys import AUDIT_EVENTS
 from accel_dask.model.access.endpoints import Endpoint, Parameter
@@ -197,6 +197,7 @@ def test_value_arrives_unchanged_or_is_rejected_by_name(
         "($a IS NULL OR n = $a OR n = 3 AND ($b IS NULL OR $b = 0)) AND n > 0",
         "n > 0 AND ($a IS NULL /* ) */ OR n IN ($a, 2) -- )\n) IS NOT TRUE",
         "($a IS NULL OR n = $a, n) = (true, 1)",
+        "($a IS NULL OR n + 1) = true",
         "NOT ($a IS NULL OR n = $b) OR $a IS NULL AND n = 1",
     ],
 )
@@ -217,6 +218,7 @@ def test_optional_filters_keep_their_meaning(condition: str) -> None:
         ("SELECT $x::BIGINT * $x", "BIGINT", ["100000"], 10**10),
         ("SELECT 'b' IN ($x, 'US')", "VARCHAR[]", ["a", "b"], True),
         ("SELECT 'b' NOT IN (lower('US'), $x)", "VARCHAR[]", ["a", "b"], False),
+        ("SELECT 'b' IN (values, $x) FROM (SELECT 'c' AS values)", "VARCHAR[]", ["a", "b"], True),
         ("SELECT 2 IN (len($x), 7)", "VARCHAR[]", ["a", "b"], True),
         ("SELECT (1, ['a']) IN (SELECT 1, $x)", "VARCHAR[]", ["a"], True),
     ],
@@ -247,6 +249,14 @@ def test_placeholder_cannot_select_a_column(site: Site, sql: str, status: int) -
     body = {"name": "choosing", "sql": sql, "parameters": parameters, "replace": True}
     response = site.send(ADMIN, "POST", "/v1/endpoints", json=body)
     assert (response.status_code, "only for a value" in response.text) == (status, status == 400)
+
+
+def test_statement_that_the_gate_rejects_stays_hidden(site: Site) -> None:
+    site.inner.put(Endpoint(tenant=TENANT, name="outdated", sql="SELECT secret_function()"))
+    user = site.user("late", replace(WEB, name="outdating", endpoints=("outdated",)))
+    problem = site.rows(user, "outdated")
+    assert problem["status"] == 400
+    assert "secret_function" not in f"{problem}"
 
 
 def test_missing_unknown_and_repeated_parameters_are_named(site: Site) -> None:

@@ -12,8 +12,9 @@ from starlette.responses import Response
 from starlette.types import ASGIApp
 
 from accel_dask.access.changes import endpoint_commit
-from accel_dask.access.parameters import MAX_VALUES, Arguments, statement_for
-from accel_dask.errors import InvalidRequest, PermissionDenied
+from accel_dask.access.endpoints import statement_for
+from accel_dask.access.parameters import MAX_VALUES, Arguments
+from accel_dask.errors import InvalidRequest, PermissionDenied, QueryError
 from accel_dask.metastore.changes import change_several
 from accel_dask.metastore.propagation import propagated
 from accel_dask.model.access.endpoints import DIALECT, Endpoint, Parameter
@@ -168,6 +169,9 @@ def run_endpoint(call: HttpCall, name: str, arguments: Arguments, options: Optio
             dialect = _Stored(statement_for(access.endpoints[name], arguments))
         except InvalidRequest as error:
             raise error.public() from None
+        except QueryError as error:  # The endpoint's principal determines what is redacted.
+            pipeline.record_error(principal, DIALECT, name, error)
+            raise
     request = Request(principal=principal, dialect=dialect, text=name, options=options)
     return pipeline.run(request, call.connection.is_closed)
 
