@@ -34,6 +34,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.sql.cache import BoundedCache, CacheBudget, StatementCache
+from accel_dask.sql.frontends.as_of import Pins
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.tree import ParsedQuery
 from accel_dask.sql.types import without_enums
@@ -43,7 +44,7 @@ from flightsql_gateway.pipeline.local import joins_others
 from flightsql_gateway.pipeline.requests.compile_locks import CompileLock, CompileLocks
 from flightsql_gateway.pipeline.requests.options import DEFAULTS
 from flightsql_gateway.pipeline.requests.query import Authorization, ColumnCheck, Query
-from flightsql_gateway.routing.pins import Pins, Wanted, seen_by
+from flightsql_gateway.routing.pins import Wanted, seen_by
 from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 

@@ -27,6 +27,7 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.model.principal import Principal
+from accel_dask.sql.frontends.as_of import split_as_of
 from flightsql_gateway.pipeline.admission.kept_slot import KeptSlot
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.record import QueryRecord
@@ -35,7 +36,6 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.running import Planned, client_limit
-from flightsql_gateway.routing.pins import split_as_of
 from flightsql_gateway.routing.transactions import Transaction
 
 log = logging.getLogger(__name__)

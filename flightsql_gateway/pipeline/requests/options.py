@@ -14,8 +14,8 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.serving.shard_ref import ShardRef
+from accel_dask.sql.frontends.as_of import Pins
 from flightsql_gateway.pipeline.requests.limits import PREFIX, RequestedLimits, read_limits
-from flightsql_gateway.routing.pins import Pins
 
 EPOCHS: Final = "x-accel-epochs"
 """The header that selects the epochs to read, as in `flights@12,airlines@3`.

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.sql.frontends.duckdb.catalog import catalog_statement
+from accel_dask.sql.frontends.duckdb.explain import split_explain
 from accel_dask.sql.lexer.placeholders import with_numbers
-from accel_dask.sql.lexer.tokens import skip_comments
 from accel_dask.sql.tree import MAX_TEXT_BYTES
 from flightsql_gateway.pipeline.catalog.tables import comments
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 
 CATALOG: Final = CatalogFlavor("duckdb", comments)
-_EXPLAIN: Final = re.compile(r"EXPLAIN\b", re.IGNORECASE)
-_ANALYZE: Final = re.compile(r"ANALY[SZ]E\b|\(\s*+ANALY[SZ]E\s*+\)", re.IGNORECASE)
 
 
 class DuckDbDialect:
@@ -55,17 +52,3 @@ def classified(sql: str, context: TranslationContext) -> Translation[None]:
         system_tables=found.system_tables,
         depends_on_zone=found.depends_on_zone,
     )
-
-
-def split_explain(sql: str) -> tuple[str, str]:
-    """Return `EXPLAIN`, `EXPLAIN ANALYZE` or '', and the statement that follows it in `sql`."""
-    start = _after(_EXPLAIN, sql, skip_comments(sql))
-    if start is None:
-        return "", sql
-    end = _after(_ANALYZE, sql, start)
-    return ("EXPLAIN ANALYZE", sql[end:]) if end else ("EXPLAIN", sql[start:])
-
-
-def _after(keyword: re.Pattern[str], sql: str, start: int) -> int | None:
-    match = keyword.match(sql, start)
-    return None if match is None else skip_comments(sql, match.end())

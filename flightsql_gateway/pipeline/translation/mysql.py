@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import datetime as dt
-import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, lru_cache
 from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from accel_dask.errors import InvalidQuery, StaleEpoch, UnknownTable
+from accel_dask.errors import StaleEpoch, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
@@ -19,6 +18,7 @@ from accel_dask.model.system_tables import SYSTEM_DATABASE, system_table
 from accel_dask.query_planner.distribute.summaries import SUMMARY_COLUMNS
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.mysql.column_types import sql_type
+from accel_dask.sql.frontends.mysql.commands import parse_command
 from accel_dask.sql.frontends.mysql.information_schema import (
     METADATA,
     SYSTEM_SCHEMAS,
@@ -28,7 +28,6 @@ from accel_dask.sql.frontends.mysql.information_schema import (
 )
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.mysql.scope import Context, Output, Relation
-from accel_dask.sql.frontends.mysql.show import NAME, as_select
 from accel_dask.sql.frontends.mysql.translator import Description
 from accel_dask.sql.frontends.mysql.values import INTEGER, TEXT, Constant, decimal
 from accel_dask.sql.frontends.mysql.variables import NO_LIMIT, SERVER_VERSION, Variables
@@ -39,31 +38,11 @@ from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 from flightsql_gateway.pipeline.translation.summaries import summary_of
 
-_FLAGS: Final = re.IGNORECASE | re.DOTALL
-_EXPLAIN: Final = r"(?:EXPLAIN|DESCRIBE|DESC)\s++"
-_QUERY: Final = re.compile(
-    rf"(?:(?P<explain>{_EXPLAIN})(?P<analyze>ANALYZE\s++)?|(?P<summarize>SUMMARIZE\s++))?"
-    r"(?P<query>(?:SELECT\b|WITH\b|\().*)",
-    _FLAGS,
-)
-_SUMMARIZED: Final = re.compile(rf"SUMMARIZE\s++({NAME}(?:\.{NAME})?)\s*+", _FLAGS)
-_DESCRIBE: Final = re.compile(rf"{_EXPLAIN}({NAME}(?:\.{NAME})?)\s*+", _FLAGS)
-_DUMPED: Final = re.compile(
-    r"(SELECT (?:\w++,\s++)++)(?:JSON_EXTRACT\(HISTOGRAM, '[^'\\]*+'\)|EXTRA)"
-    r"(?=\s++FROM (?i:information_schema)\.(?:COLUMN_STATISTICS|FILES)\s++WHERE (?:SCHEMA|ENGINE))"
-)
-"""Matches two queries of mysqldump whose last column cannot be translated. Both return no rows."""
 _USER_FUNCTIONS: Final = ("USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER")
 _CATALOG: Final = CatalogFlavor("mysql", catalog_setup)
 _PLAN: Final = (Output("plan", "plan", TEXT),)
 _TYPES: Final = {Kind.TEXT: TEXT, Kind.INTEGER: INTEGER, Kind.DECIMAL: decimal(2)}
 _SUMMARY: Final = tuple(Output(n, n, _TYPES[kind.kind]) for n, kind in SUMMARY_COLUMNS.items())
-
-
-def returns_rows(text: str) -> bool:
-    """Return whether `text` returns rows. Queries, SHOW, DESCRIBE and SUMMARIZE do."""
-    is_of_table = _DESCRIBE.match(text) or _SUMMARIZED.match(text)
-    return bool(_QUERY.match(text) or text[:4].upper() == "SHOW" or is_of_table)
 
 
 class MySqlDialect(NamedTuple):
@@ -83,35 +62,17 @@ class MySqlDialect(NamedTuple):
 
     def translate(self, text: str, context: TranslationContext) -> Translation[Description]:
         tables = Tables(self, context)
-        if describe := _DESCRIBE.fullmatch(text):
-            text = f"SHOW COLUMNS FROM {describe[1]}"
-        if summarized := _SUMMARIZED.fullmatch(text):
-            text = f"SUMMARIZE SELECT * FROM {summarized[1]}"  # noqa: S608 - it is parsed next
-        if dumped := _DUMPED.match(text):
-            text = f"{dumped[1]}NULL AS EXTRA{text[dumped.end() :]}"
-        is_show = text[:4].upper() == "SHOW"
-        if is_show:
-            text = as_select(text, context.principal, tables.route)
-        query = _QUERY.fullmatch(text)
-        if query is None:
-            raise InvalidQuery(
-                f"The statement {text[:60]!r} is not a query. Send a SELECT, SHOW or DESCRIBE "
-                "statement."
-            )
+        query, explain, is_summary, is_show = parse_command(text, context.principal, tables.route)
         translator, session = context.translators.mysql, tables.session_context()
         if self.values is None:
-            count, columns = translator.describe(query["query"], session, context.compile_lock)
-            columns = _PLAN if query["explain"] else _SUMMARY if query["summarize"] else columns
+            count, columns = translator.describe(query, session, context.compile_lock)
+            columns = _PLAN if explain else _SUMMARY if is_summary else columns
             return Translation("", Description(count, columns))
-        limit = (
-            NO_LIMIT if is_show or query["summarize"] else self.variables.number("sql_select_limit")
-        )
-        rows = translator.translate(
-            query["query"], session, self.values, limit, context.compile_lock
-        )
-        if query["explain"]:
+        limit = NO_LIMIT if is_show or is_summary else self.variables.number("sql_select_limit")
+        rows = translator.translate(query, session, self.values, limit, context.compile_lock)
+        if explain:
             rows = Relation(rows.sql, _PLAN)
-        elif query["summarize"]:
+        elif is_summary:
             names = [(column.engine_name, column.name) for column in rows.columns]
             rows = Relation(summary_of(rows.sql, names), _SUMMARY)
         description = Description(len(self.values), rows.columns)
@@ -124,7 +85,7 @@ class MySqlDialect(NamedTuple):
             description,
             tables.catalog(),
             verify=tables.check_unchanged,
-            explain=f"EXPLAIN{' ANALYZE' * bool(query['analyze'])}" if query["explain"] else "",
+            explain=explain,
             reads_clock=varies,
             system_tables=tables.system_tables,
         )

@@ -9,6 +9,7 @@ from dataclasses import replace
 from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
+from accel_dask.sql.frontends.as_of import Pins, split_as_of
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.planning import Planner
@@ -20,7 +21,7 @@ from flightsql_gateway.pipeline.translation.values import with_values
 from flightsql_gateway.pipeline.translation.zone_rules import DuckDbZones
 from flightsql_gateway.pipeline.translation.zones import check_catalog_query, with_zone
 from flightsql_gateway.routing.cache import RoutingCache
-from flightsql_gateway.routing.pins import Pins, check_names, split_as_of
+from flightsql_gateway.routing.pins import check_names
 from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 

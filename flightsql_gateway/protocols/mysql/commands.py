@@ -13,9 +13,9 @@ from mysql_mimic.types import Commands, ServerStatus, uint_len
 
 from accel_dask.errors import AccelError, InvalidQuery, InvariantViolated, QueryCancelled
 from accel_dask.sql.frontends.mysql.column_types import MySqlType, definition, mysql_type
+from accel_dask.sql.frontends.mysql.commands import returns_rows
 from accel_dask.sql.frontends.mysql.parse import refused
 from accel_dask.sql.frontends.mysql.values import Constant
-from flightsql_gateway.pipeline.translation.mysql import returns_rows
 from flightsql_gateway.protocols.mysql.packets import Channel, Fields, decoded
 from flightsql_gateway.protocols.mysql.prepared import PreparedStatements
 from flightsql_gateway.protocols.mysql.processes import Process

@@ -15,6 +15,7 @@ from accel_dask.errors import AccelError, EpochRetired, InvalidQuery, ReadOnly
 from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.sql.frontends.mysql.column_types import MySqlType, mysql_type
+from accel_dask.sql.frontends.mysql.commands import returns_rows
 from accel_dask.sql.frontends.mysql.information_schema import METADATA, Row
 from accel_dask.sql.frontends.mysql.parse import parse, refused
 from accel_dask.sql.frontends.mysql.queries import translate
@@ -29,11 +30,7 @@ from flightsql_gateway.pipeline.requests.options import DEFAULTS as NO_OPTIONS
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext
-from flightsql_gateway.pipeline.translation.mysql import (
-    MySqlDialect,
-    Tables,
-    returns_rows,
-)
+from flightsql_gateway.pipeline.translation.mysql import MySqlDialect, Tables
 from flightsql_gateway.protocols.mysql.processes import Process, Processes
 from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.protocols.sessions.shortcuts import Shortcuts

@@ -12,6 +12,7 @@ from msgspec import structs
 from accel_dask.errors import AccelError, InvalidQuery
 from accel_dask.model.access.roles import NO_DEFINITIONS
 from accel_dask.model.ids import DatasetId, EpochNumber
+from accel_dask.sql.frontends.as_of import split_as_of
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.settings import (
     REPORTED,
@@ -50,7 +51,6 @@ from flightsql_gateway.protocols.postgres.cancel import BackendKey
 from flightsql_gateway.protocols.postgres.portals import Batches, Portal, Prepared, Registry, Rows
 from flightsql_gateway.protocols.postgres.transaction import TransactionState
 from flightsql_gateway.protocols.sessions.session import Session
-from flightsql_gateway.routing.pins import split_as_of
 from flightsql_gateway.routing.transactions import EpochAges
 
 _MAX_STATEMENTS: Final = 1024

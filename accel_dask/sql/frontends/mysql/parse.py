@@ -143,7 +143,26 @@ def parse(statement: str, into: type[exp.Expr] | None = None) -> exp.Expr:
         raise InvalidQuery("The SQL text cannot be parsed.") from error
     if tree is None:
         raise InvalidQuery("The SQL text contains no statement.")
+    if isinstance(tree, exp.Select) and _has_dump_column(tree):
+        tree.expressions[-1].replace(exp.alias_(exp.Null(), "EXTRA"))
     return tree
+
+
+def _has_dump_column(select: exp.Select) -> bool:
+    """Recognize two queries of mysqldump whose last column cannot be translated.
+
+    One calls JSON_EXTRACT, and the other selects an ungrouped column. Their tables have no rows.
+    """
+    source, group = select.args.get("from_"), select.args.get("group")
+    if not (source and isinstance(source.this, exp.Table)) or select.args.get("joins"):
+        return False
+    match [part.name.lower() for part in source.this.parts], select.expressions:
+        case ["information_schema", "column_statistics"], [*_, exp.Anonymous() as call]:
+            return call.name.upper() == "JSON_EXTRACT" and not call.find(exp.Placeholder)
+        case ["information_schema", "files"], [*_, exp.Column() as column] if group:
+            return column.name.upper() == "EXTRA" and column not in group.expressions
+        case _:
+            return False
 
 
 def check_interval_value(value: exp.Expr) -> None:

@@ -25,8 +25,8 @@ from accel_dask.errors import (
 )
 from accel_dask.model.access.endpoints import Endpoint
 from accel_dask.model.datasets.descriptions import shortened
+from accel_dask.sql.frontends.duckdb.explain import split_explain
 from flightsql_gateway.pipeline.result import QueryResult
-from flightsql_gateway.pipeline.translation.duckdb import split_explain
 from flightsql_gateway.protocols.http import datasets, endpoints
 from flightsql_gateway.protocols.http.calls import HttpCall
 from flightsql_gateway.protocols.http.formats.json import columns_of, encode_rows

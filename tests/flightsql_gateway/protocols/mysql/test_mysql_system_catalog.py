@@ -28,6 +28,25 @@ def test_relations_without_a_counterpart_are_empty(client):
         ask(client, "SELECT * FROM mysql.flights")
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        (
+            """SELECT COLUMN_NAME, JSON_EXTRACT(HISTOGRAM, '$."number-of-buckets-specified"') """
+            "FROM information_schema.COLUMN_STATISTICS WHERE SCHEMA_NAME = 'acme'"
+        ),
+        (
+            "SELECT LOGFILE_GROUP_NAME, FILE_NAME, ENGINE, EXTRA FROM INFORMATION_SCHEMA.FILES "
+            "WHERE ENGINE = 'ndbcluster' AND LOGFILE_GROUP_NAME IN (SELECT LOGFILE_GROUP_NAME "
+            "FROM INFORMATION_SCHEMA.FILES WHERE FILE_TYPE = 'DATAFILE') "
+            "GROUP BY LOGFILE_GROUP_NAME, FILE_NAME, ENGINE ORDER BY LOGFILE_GROUP_NAME"
+        ),
+    ],
+)
+def test_queries_of_mysqldump_return_no_rows(client, sql):
+    assert ask(client, sql) == []
+
+
 def test_only_harmless_variables_can_be_set(client):
     assert ask(client, "SELECT @@socket, @@net_read_timeout") == [("", 30)]
     ask(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flightsql_gateway.pipeline.translation.duckdb import split_explain
+from accel_dask.sql.frontends.duckdb.explain import split_explain
 
 
 def test_explain_is_found_after_comments() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from accel_dask.errors import InvalidQuery
-from flightsql_gateway.routing.pins import split_as_of
+from accel_dask.sql.frontends.as_of import split_as_of
 
 
 def test_clause_names_datasets_and_epochs() -> None:
