@@ -95,7 +95,7 @@ def constants(
     Return None if `statement` is not a constant query.
     """
     sql = statement.text
-    if len(sql) > _MAX_SQL_LENGTH or statement.fingerprint.mentions(["from"]):
+    if len(sql) > _MAX_SQL_LENGTH or statement.fingerprint.has_from():
         return None
     columns = _constants(statement, tenant, quota)
     if columns is None:

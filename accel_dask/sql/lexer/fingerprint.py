@@ -47,6 +47,7 @@ _GAP: Final = f"[{WHITESPACE}]*+"
 _MAX_GAP: Final = 40
 """The most whitespace between IN and its list. A lookbehind must have a fixed length."""
 _ESCAPE: Final = re.compile(r"\\(.)|'(')")
+_FROM: Final = re.compile(f"from(?<!{NAME_CHARACTER}from){_ENDS}")
 
 
 class LiteralType(StrEnum):
@@ -114,6 +115,14 @@ class Fingerprint(NamedTuple):
         A stage can use this to skip a statement without asking for its tree.
         """
         return any(map(" ".join(self.key[::2]).lower().__contains__, words))
+
+    def has_from(self) -> bool:
+        """Return whether the statement has the keyword FROM. Names and strings do not count."""
+        code = " ".join(self.key[::2]).lower()
+        start = code.find("from ")  # the common case, which is faster than a pattern
+        if start > 0 and code[start - 1].isspace() and not code.count('"', 0, start) % 2:
+            return True
+        return any(not code.count('"', 0, one.start()) % 2 for one in _FROM.finditer(code))
 
 
 def is_scannable(sql: str) -> bool:

@@ -44,7 +44,7 @@ TABLES = {
 @pytest.fixture(scope="module")
 def world() -> Iterator[World]:
     world = World()
-    for tenant in ("acme", "order", "empty"):
+    for tenant in ("acme", "order", "empty", "new"):
         world.tenant(tenant, PATIENT)
     world.serve("acme", {name: (1, [rows]) for name, rows in TABLES.items()})
     world.serve("order", {"secrets": (1, [pa.table({"secret": [42]})])})
@@ -128,6 +128,11 @@ def test_parameters_are_bound(world: World) -> None:
             ["flights"],
         )
         assert cursor.fetchall() == [(4, "acme")]
+
+
+@pytest.mark.parametrize("alias", ["from_date", "valid_from", '"sent from here"'])
+def test_constant_query_needs_no_data_whatever_its_alias(world: World, alias: str) -> None:
+    assert execute(world, f"SELECT 'from' AS {alias}", "new") == [("from",)]
 
 
 def test_tenant_sees_only_its_current_tables(world: World) -> None:
