@@ -226,6 +226,19 @@ def test_mysql_words_with_quotation_marks() -> None:
         assert_same_in_mysql(translator, sql.format(word), context)
 
 
+@pytest.mark.parametrize("collation", ["utf8mb4_bin", "utf8mb4_0900_ai_ci"])
+@pytest.mark.parametrize(
+    "subject", ["s", "t", "s COLLATE utf8mb4_bin", "s COLLATE utf8mb4_general_ci", "MONTHNAME(d)"]
+)
+def test_mysql_compiled_strings_follow_the_collation(collation: str, subject: str) -> None:
+    columns = MYSQL_COLUMNS | {"t": "ENUM('b', 'a')"}
+    translator, context = MySqlTranslator(), mysql_context(columns, variable=lambda _: collation)
+    for test in "= '{0}'", "< '{0}'", "NOT IN ('{0}', 'x{0}')", "BETWEEN '{0}' AND 'z'":
+        for word in "1", "2", "Ab", "Cd", "3", "Sample 0", "é", "it''s", "Ef":
+            sql = f"SELECT id FROM u WHERE {subject} {test.format(word)}"
+            assert_same_in_mysql(translator, sql, context)
+
+
 def test_mysql_rounding_follows_the_length_of_a_list() -> None:
     translator = MySqlTranslator()
     for condition in "k IN ({})", "(k IN ({}) AND i > 0)", "i > 0 AND (k IN ({}))":

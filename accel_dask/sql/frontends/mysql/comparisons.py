@@ -8,7 +8,6 @@ operand has the kind of that subject. A literal is then printed directly. An ope
 
 from __future__ import annotations
 
-import datetime as dt
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -27,10 +26,10 @@ from accel_dask.sql.frontends.cache.translations import (
     Values,
 )
 from accel_dask.sql.frontends.mysql.coercions import date_literal
-from accel_dask.sql.frontends.mysql.collations import has_quotation_mark, is_caseless
-from accel_dask.sql.frontends.mysql.expressions import translate_expression, written
+from accel_dask.sql.frontends.mysql.collations import has_quotation_mark, ignores_case, is_caseless
+from accel_dask.sql.frontends.mysql.expressions import in_list, translate_expression, written
 from accel_dask.sql.frontends.mysql.scope import Context, Scope
-from accel_dask.sql.frontends.mysql.values import MOMENTS, NULL, Kind, Value, literal
+from accel_dask.sql.frontends.mysql.values import MOMENTS, NULL, TEXT, Kind, Slot, Value, literal
 from accel_dask.sql.nodes import BASIC_COMPARISONS
 from accel_dask.sql.templates import SqlTemplate, marker
 
@@ -68,43 +67,38 @@ def compile_comparisons(
     tree: exp.Expr,
     indexes: Mapping[int, int],
     scope: Scope,
-    values: Values,
-    translate: Callable[[Values, Mapping[int, Value]], str],
+    translate: Callable[[Mapping[int, Value]], str],
 ) -> Compiled:
     """Return a function that gives the result of `translate` for the predicate `tree`.
 
     `indexes` maps the `id` of each literal, list and parameter to the index of its value. The
-    second argument of `translate` has values that replace nodes.
+    argument of `translate` has values that replace nodes.
 
     Raises:
         NotSeparable: If the predicate uses a value in another way.
     """
-    samples, replaced, unused = list(values), {}, set(indexes)
+    replaced, unused = {}, set(indexes)
     outputs: list[Compiled] = []
-    printed = []
-    for subject, operands in _comparisons(tree, indexes, scope):
+    for comparison, subject, operands in _comparisons(tree, indexes, scope):
         for operand, evaluate in operands:
-            sql = marker(len(outputs))
+            slot = Value(Slot("{}", marker(len(outputs))), subject.type)
             if evaluate is not None:
                 unused -= set(map(id, operand.walk()))
-                replaced[id(operand)] = Value(sql, subject.type)
+                replaced[id(operand)] = slot
                 outputs.append(partial(_computed, subject.kind in MOMENTS, evaluate))
                 continue
             unused.remove(id(operand))
-            printer, sample = _printer(subject, operand, index := indexes[id(operand)])
+            if subject.kind is Kind.TEXT:  # The rules treat all strings that `_word` prints alike.
+                collation = scope.translator.session_collation
+                slot = Value(slot.sql, TEXT, "a", collation=collation)
+            printer = _printer(comparison, subject, operand, slot)
             if isinstance(operand, exp.In):
-                printer, sample = partial(_list, printer), (sample,)
-            samples[index] = sample
-            printed.append((printer(sample) or "", sql))
-            outputs.append(partial(_given, printer, index))
+                printer, slot = partial(_list, printer), in_list(subject, slot)
+            replaced[id(operand)] = slot
+            outputs.append(partial(_given, printer, indexes[id(operand)]))
     if unused:
         raise NotSeparable
-    sql = plain(translate(samples, replaced))
-    for text, replacement in printed:
-        if sql.count(text) != 1:
-            raise NotSeparable
-        sql = sql.replace(text, replacement)
-    template = SqlTemplate.parse(sql)
+    template = SqlTemplate.parse(translate(replaced))
     start, *pieces = template.pieces[::2]
     steps = [(outputs[n], text) for n, text in zip(template.slots, pieces, strict=True)]
 
@@ -121,8 +115,8 @@ def compile_comparisons(
 
 def _comparisons(
     node: exp.Expr, indexes: Mapping[int, int], scope: Scope
-) -> Iterator[tuple[Value, list[_Operand]]]:
-    """Yield the subject and the constant operands of each comparison that can be compiled."""
+) -> Iterator[tuple[exp.Expr, Value, list[_Operand]]]:
+    """Yield each comparison that can be compiled, with its subject and its constant operands."""
     children = [child.unnest() for child in node.iter_expressions()]
     if isinstance(node, exp.And | exp.Or | exp.Not | exp.Paren):
         for child in children:
@@ -139,7 +133,7 @@ def _comparisons(
         if len(subjects) == 1 and (subjects[0] is node.this.unnest() or len(children) == 2):
             subject, is_computed = scope.value(subjects[0]), any(x for _, x in operands)
             if not subject.is_constant and (subject.kind in {*MOMENTS, *_EXACT} or not is_computed):
-                yield subject, operands
+                yield node, subject, operands
 
 
 def _evaluator(node: exp.Expr, indexes: Mapping[int, int], scope: Scope) -> _Evaluator:
@@ -183,18 +177,19 @@ def _given(printer: _Printer, index: int, values: Values, _: Context) -> str | N
     return printer(values[index])
 
 
-def _printer(subject: Value, operand: exp.Expr, index: int) -> tuple[_Printer, object]:
-    """Return the printer for a value that is compared with `subject`, and a distinctive value."""
+def _printer(comparison: exp.Expr, subject: Value, operand: exp.Expr, slot: Value) -> _Printer:
+    """Return the printer for the values of `operand`, for which `slot` stands in `comparison`."""
     first = operand.expressions[0] if isinstance(operand, exp.In) else operand
     if subject.kind in MOMENTS and not first.is_number:
-        return _moment, str(dt.date(2345, 6, 7) + dt.timedelta(index))
+        return _moment
     if subject.kind in _EXACT:
         if isinstance(first, exp.Placeholder):
-            return _integer, 7 * 10**17 + index
+            return _integer
         if first.is_number:
-            return _number, str(7 * 10**17 + index)
+            return _number
     if subject.kind is Kind.TEXT and (first.is_string or isinstance(first, exp.Placeholder)):
-        return _word if subject.collation.ignores_case else _string, f"Sample {index}"
+        is_ordered = not isinstance(comparison, exp.EQ | exp.NEQ | exp.In)
+        return _word if ignores_case([subject, slot], is_ordered=is_ordered) else _string
     raise NotSeparable
 
 

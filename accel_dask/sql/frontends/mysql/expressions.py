@@ -252,7 +252,11 @@ def _in(node: exp.Expr, scope: Scope) -> Value:
     items = node.expressions
     if literals := scope.translator.literals.get(id(node)):
         items = [exp.Literal(this=text, is_string=items[0].is_string) for text in literals]
-    left, *others = comparable(*map(scope.value, [node.this, *items]))
+    return in_list(*map(scope.value, [node.this, *items]))
+
+
+def in_list(subject: Value, *items: Value) -> Value:
+    left, *others = comparable(subject, *items)
     return BOOLEAN.value("({} IN ({}))", left, listed(map(str, others)))
 
 

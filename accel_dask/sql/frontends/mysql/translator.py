@@ -300,7 +300,7 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
         translator = QueryTranslator(log.observe(context) if log else context)
         translator.literals = {node: values[index] for node, index in tree.literals}
         names = _ClauseScope(translator=translator, clause=scope, operands=operands or {})
-        sql = as_condition(translator.value(tree.tree, names)).sql
+        sql = as_condition(names.value(tree.tree)).sql
         if names.usage.has_aggregates:
             raise NotSeparable
         return sql
@@ -313,8 +313,8 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
             indexes[id(node)] = first + tree.parameters.index(node.meta[OFFSET])
         translator = QueryTranslator(log.observe(context))
         names = _ClauseScope(translator=translator, clause=scope, operands={})
-        translate = partial(self._translate_predicate, tree, scope, context, log=log)
-        return compile_comparisons(tree.tree, indexes, names, values, translate)
+        translate = partial(self._translate_predicate, tree, scope, context, values, log=log)
+        return compile_comparisons(tree.tree, indexes, names, translate)
 
 
 def _renumbered(parsed: _Query | _Predicate, part: Part) -> exp.Expr:

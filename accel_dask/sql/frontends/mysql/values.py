@@ -53,6 +53,12 @@ class Implicit(Sql):
     __slots__ = ()
 
 
+class Slot(Sql):
+    """An operand that the cache inserts later, in the form that its comparison needs."""
+
+    __slots__ = ()
+
+
 class Kind(StrEnum):
     """The categories of types. MySQL treats all types in one category alike.
 
@@ -308,7 +314,7 @@ class Value(Struct, frozen=True):
     @property
     def root_key(self) -> Value:
         """A cheaper `collation_key`, in which typographic quotation marks equal the plain ones."""
-        if self.kind is Kind.NULL:
+        if self.kind is Kind.NULL or isinstance(self.sql, Slot):
             return self
         # Rollups match constants exactly, so an ASCII constant is always written in lowercase.
         text = self.lowercase if self.lowercase.is_constant else self._varchar
