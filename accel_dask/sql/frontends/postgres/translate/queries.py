@@ -95,10 +95,10 @@ def translate(query: QueryTree, context: Context) -> Translation:
             "a query that reads both the system catalog and a dataset",
             "use two separate statements",
         )
-    is_row = all(
+    is_row = rows.is_bare and all(
         value.is_constant and (value.type.category in "SB" or value.type in types.INTEGERS)
         for value in values
-    ) and sql == "SELECT " + select_list(values)
+    )
     columns = tuple(
         Field(name, value.type) for (name, _), value in zip(rows.outputs, values, strict=True)
     )
@@ -176,7 +176,8 @@ class _Queries:
                 parts += () if value == null(types.INT8) else (f" {keyword} ", value.bare.sql)
         sql = concatenated(*parts) if parts[1:] else rows.sql
         self._context.spend(len(sql))
-        return replace(rows, sql=sql, is_sorted=rows.is_sorted or bool(query.order))
+        is_sorted, is_bare = rows.is_sorted or bool(query.order), rows.is_bare and not parts[1:]
+        return replace(rows, sql=sql, is_sorted=is_sorted, is_bare=is_bare)
 
     def _select(
         self,

@@ -46,6 +46,8 @@ class Relation(Struct, frozen=True):
     is_empty: bool = False
     """Whether the query is known to return no rows because it joins an empty catalog table."""
     is_sorted: bool = False
+    is_bare: bool = False
+    """Whether the query is only a select list, without any other clause."""
 
     def seen_as(self, alias: str) -> tuple[Output, ...]:
         return tuple(

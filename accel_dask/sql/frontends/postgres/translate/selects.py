@@ -108,6 +108,7 @@ class SelectWriter:
             Sql("SELECT {}{}{}", distinct, items, clauses),
             outputs,
             is_sorted=bool(self._source.numbered) and not (self._node.groups or distinct),
+            is_bare=not (distinct or clauses),
         )
 
     def dependent_columns(self) -> frozenset[str]:
