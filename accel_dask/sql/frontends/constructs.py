@@ -6,7 +6,9 @@ The rule that writes such a construct uses its class instead of `Sql`. Other rul
 
 from __future__ import annotations
 
-from accel_dask.sql.compose import Name, Sql, part_types
+from collections.abc import Sequence
+
+from accel_dask.sql.compose import Items, Name, Sql, part_types
 
 
 class Reference(Sql):
@@ -34,6 +36,17 @@ class ScalarQuery(NestedQuery):
     """A query in parentheses that stands for its only value."""
 
     __slots__ = ()
+
+
+class InList(Sql):
+    """A test of the form `(x IN (a, b))`."""
+
+    __slots__ = ()
+
+    @property
+    def items(self) -> Sequence[str]:
+        items = self.parts[3]
+        return items.parts[::2] if isinstance(items, Items) else ()
 
 
 class Aggregate(Sql):

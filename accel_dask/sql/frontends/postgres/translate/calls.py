@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from accel_dask.sql.compose import Sql, joined
-from accel_dask.sql.frontends.constructs import Aggregate, RowCount
+from accel_dask.sql.frontends.constructs import Aggregate, InList, RowCount
 from accel_dask.sql.frontends.postgres import types
 from accel_dask.sql.frontends.postgres.sqlstate import not_supported
 from accel_dask.sql.frontends.postgres.translate.casts import (
@@ -147,7 +147,7 @@ def equals_any(context: Context, value: Value, items: Sequence[Value]) -> Value:
         lists.setdefault(_comparison_key(left, right), []).append(right)
     if len(lists) > 1:
         check_repeatable(value)
-    tests = [Sql("({} IN ({}))", left, sql_list(rights)) for (left, _), rights in lists.items()]
+    tests = [InList("({} IN ({}))", left, sql_list(rights)) for (left, _), rights in lists.items()]
     return Value(Sql("({})", joined(" OR ", tests)) if tests[1:] else tests[0], types.BOOL)
 
 

@@ -22,12 +22,13 @@ from typing import Any, NamedTuple, cast
 from msgspec.structs import replace
 
 from accel_dask.model.names import quoted_text
-from accel_dask.sql.compose import string
+from accel_dask.sql.compose import string, walk
 from accel_dask.sql.frontends.cache.translations import (
     Compiled,
     NotSeparable,
     Values,
 )
+from accel_dask.sql.frontends.constructs import InList
 from accel_dask.sql.templates import SqlTemplate, marker
 
 
@@ -170,16 +171,17 @@ def compile_by_tracing(translate: Callable[[Values], str], values: Values) -> Co
         for value, own in zip(values, traces, strict=True)
     ]
     try:
-        template = SqlTemplate.parse(translate(variables))
+        template = SqlTemplate.parse(sql := translate(variables))
     except (TypeError, AttributeError) as error:
         raise NotSeparable from error
     positions = {one: (n, at) for n, own in enumerate(traces) for at, one in enumerate(own)}
     pieces, outputs = template.pieces[::2], []
-    for number, before, following in zip(template.slots, pieces, pieces[1:], strict=False):
+    ends = [part.items[-1] for part in walk(sql) if isinstance(part, InList) and part.items[1:]]
+    for number, following in zip(template.slots, pieces[1:], strict=True):
         trace, step = marks[number]
         index, item = positions[trace]
-        if item and not (before == ", " and following.startswith(")")):
-            raise NotSeparable  # The other items of the list cannot be appended here.
+        if item and ends.count(marker(number)) != template.slots.count(number):
+            raise NotSeparable  # The other items can be appended only to the end of an IN list.
         outputs.append((index, item, step, following))
     return partial(_repeat, traces, pieces[0], outputs)
 
