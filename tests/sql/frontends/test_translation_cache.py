@@ -466,6 +466,24 @@ def test_similar_predicates_in_different_queries() -> None:
             assert_same_in_postgres(translator, sql.format(*rng.choices(kind, k=2)), context)
 
 
+def test_postgres_schema_name_follows_the_values_of_strings() -> None:
+    translator = PostgresTranslator()
+    for items, expected in {
+        "'public'": "public",
+        "'other'": "acme",
+        "'acme', $$public$$": "acme",
+        "$$public$$, 'acme'": "public",
+        "'x' IN ('public', 'acme')": "public",
+        "'x' IN ('acme', 'public')": "acme",
+        r"E'\x70ublic'": "public",
+        r"E'\tpublic'": "public",
+        "$public$x$public$": "acme",
+        "1 AS public /* 'public' */": "acme",
+    }.items():
+        sql = translator.translate(f"SELECT current_schema(), {items}", postgres_context()).sql
+        assert sql.startswith(f"SELECT '{expected}' AS"), items
+
+
 def test_postgres_parameters() -> None:
     rng, translator = random.Random(4), PostgresTranslator()
     statements = (

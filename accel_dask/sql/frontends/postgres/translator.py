@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
+from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -42,8 +43,7 @@ from accel_dask.sql.frontends.postgres.syntax.tree import (
     SessionCall,
     Statement,
 )
-from accel_dask.sql.frontends.postgres.translate.catalog_tables import asks_for_public
-from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters
+from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters, SchemaName
 from accel_dask.sql.frontends.postgres.translate.expressions import Expressions
 from accel_dask.sql.frontends.postgres.translate.queries import (
     SESSION_FUNCTIONS,
@@ -56,7 +56,7 @@ from accel_dask.sql.frontends.postgres.translate.selects import has_grouping_set
 from accel_dask.sql.frontends.postgres.translate.tracing import compile_by_tracing
 from accel_dask.sql.frontends.postgres.translate.values import Value, negated
 from accel_dask.sql.frontends.postgres.types import PgType
-from accel_dask.sql.lexer.fingerprint import POSTGRES, LiteralValue
+from accel_dask.sql.lexer.fingerprint import POSTGRES, LiteralType, LiteralValue
 from accel_dask.sql.lexer.rules import WHITESPACE
 from accel_dask.sql.templates import SqlTemplate
 
@@ -141,8 +141,9 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
             AccelError: If `text` is not exactly one valid and supported query.
             RecursionError: If the query is nested too deeply.
         """
-        context.asks_for_public = asks_for_public(text, context)
         given = context.parameters
+        strings = partial(self._strings, text, given.text_values or ())
+        context.schema_name = SchemaName(context.principal.tenant, strings)
         sql, result = self._run(
             compile_lock, self._translate, text, context, given.text_values, given
         )
@@ -150,6 +151,25 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
         context.reads_catalog = result.translation.reads_catalog
         context.parameters.kinds[:] = result.parameter_types
         return replace(result.translation, sql=sql)
+
+    def _strings(self, text: str, parameters: Sequence[str | None]) -> Iterator[str]:
+        """Yield the value of each string literal in the query `text`, and of each parameter."""
+        fingerprint = self._fingerprint(text)
+        # Strings with an unusual spelling, such as E'a', are part of the fingerprint.
+        key = self._LEXICON, SchemaName, fingerprint.key
+        if (kept := self._cache.get(key)) is None:
+            kept = [Tokens(code).strings(Kind.STRING) for code in fingerprint.key[::2]]
+            self._cache.put(key, kept, 2048 + 32 * len(text))
+        for before, kind, literal in zip(
+            kept, fingerprint.types, fingerprint.literals, strict=False
+        ):
+            yield from before
+            if kind == LiteralType.STRING:
+                yield POSTGRES.value(literal)
+            elif kind == LiteralType.STRING_LIST:
+                yield from POSTGRES.items(literal)
+        yield from kept[-1]
+        yield from filter(None, parameters)
 
     def _split(self, text: str, *, is_locked: bool) -> tuple[Statement, ...]:
         query = QueryText(text.lstrip(WHITESPACE).rstrip(WHITESPACE + ";"))
@@ -332,7 +352,7 @@ def _copy(context: Context, datasets: Mapping[str, Sequence[Column]]) -> Context
         columns_of=context.columns_of,
         parameters=Parameters(list(context.parameters.kinds), context.parameters.text_values),
         check=context.check,
-        asks_for_public=context.asks_for_public,
+        schema_name=context.schema_name,
         datasets=dict(datasets),
     )
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from accel_dask.sql.compose import Sql, identifier, string
@@ -14,7 +13,6 @@ from accel_dask.sql.frontends.postgres.catalog.contents import (
 )
 from accel_dask.sql.frontends.postgres.catalog.relations import RELATIONS
 from accel_dask.sql.frontends.postgres.translate.context import Context
-from accel_dask.sql.lexer.tokens import tokens
 
 _SCHEMA_COLUMNS: Final = ("nspname", "schemaname", "schema_name", "table_schema", "object_schema")
 _ROLE_COLUMNS: Final = {
@@ -25,23 +23,6 @@ _USER_OID: Final = 16_384
 _TIME_ZONES: Final = (
     "(SELECT name, CAST(NULL AS VARCHAR) AS abbrev, utc_offset, is_dst FROM pg_timezone_names())"
 )
-
-
-def asks_for_public(text: str, context: Context) -> bool:
-    """Return whether a statement refers to the tenant's schema as `public`.
-
-    The statement's string literals and parameters are searched for `public` and for the tenant's
-    name. The name that occurs first decides.
-
-    `public` is an alias of the tenant's schema. If the catalog listed both names, tools would show
-    every table twice. A statement therefore sees the schema under the name that it asks for.
-    """
-    values = [value for value in context.parameters.text_values or () if value]
-    if "public" not in text and not any("public" in value for value in values):
-        return False
-    strings = " ".join([*(one for kind, one in tokens(text) if kind == "string"), *values])
-    first = re.search(rf"\b(public|{re.escape(context.principal.tenant)})\b", strings)
-    return first is not None and first[1] == "public"
 
 
 def relation_sql(context: Context, key: str) -> str | None:
@@ -60,7 +41,7 @@ def relation_sql(context: Context, key: str) -> str | None:
         own = Sql("{} AS {}, {} AS {}", _USER_OID, oid, user, name)
         return Sql("(SELECT * FROM {0} UNION ALL SELECT * REPLACE ({1}) FROM {0})", table, own)
     schema = next((name for name in _SCHEMA_COLUMNS if name in columns), None)
-    if schema and context.asks_for_public:
+    if schema and context.schema_name.is_public:
         renamed = Sql("CASE {0} WHEN {1} THEN 'public' ELSE {0} END", schema, tenant)
         return Sql("(SELECT * REPLACE ({} AS {}) FROM {})", renamed, schema, table)
     return table

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final
 
 from accel_dask.errors import TextLimit
@@ -29,6 +31,27 @@ class Parameters:
     """The parameter values in text format, or None if the statement is only being described."""
 
 
+@dataclass
+class SchemaName:
+    """Decides under which name a statement sees the tenant's schema.
+
+    `public` is an alias of that schema. If the catalog listed both names, tools would show every
+    table twice. A statement therefore sees the schema under the name that it asks for.
+    """
+
+    tenant: str = ""
+    strings: Callable[[], Iterable[str]] = tuple
+    """Returns the values of the statement's string literals and parameters, in order."""
+
+    @cached_property
+    def is_public(self) -> bool:
+        """Whether the strings mention `public`, and do so before they mention the tenant."""
+        if "public" not in (values := " ".join(self.strings())):  # the common case
+            return False
+        first = re.search(rf"\b(public|{re.escape(self.tenant)})\b", values)
+        return first is not None and first[1] == "public"
+
+
 @dataclass(slots=True, kw_only=True)
 class Context:
     """The session information and the working state for translating one statement."""
@@ -45,8 +68,7 @@ class Context:
     parameters: Parameters
     check: Callable[[], None] = lambda: None
     """Raises AccelError if the translation must stop."""
-    asks_for_public: bool = False
-    """Whether the catalog shows the tenant's schema under its alias `public`."""
+    schema_name: SchemaName = field(default_factory=SchemaName)
     datasets: dict[str, Sequence[Column]] = field(default_factory=dict)
     """The columns of each dataset that the statement reads, by dataset name."""
     reads_catalog: bool = False

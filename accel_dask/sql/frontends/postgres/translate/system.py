@@ -223,20 +223,25 @@ def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> V
     return composed("CASE WHEN {0} IS NOT NULL THEN {1} END", types.BOOL, oid, granted)
 
 
+def _schema(context: Context) -> str:
+    return "public" if context.schema_name.is_public else str(context.principal.tenant)
+
+
 def _session_function(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
     settings, tenant = context.settings, context.principal.tenant
-    schema = "public" if context.asks_for_public else str(tenant)
     match name, arguments:
         case "current_user" | "current_role" | "session_user" | "user", []:
             return constant(context.principal.user, types.NAME)
         case "current_schema", []:
-            return constant(schema if searches(settings, tenant) else None, types.NAME)
+            return constant(_schema(context) if searches(settings, tenant) else None, types.NAME)
         case "current_schemas", [with_implicit]:
             includes_implicit = (
                 constant(with_implicit.known("an argument of current_schemas"), types.BOOL).text
                 == "true"
             )
-            path = ["pg_catalog"] * includes_implicit + [schema] * searches(settings, tenant)
+            path = ["pg_catalog"] * includes_implicit + [_schema(context)] * searches(
+                settings, tenant
+            )
             return array([constant(one, types.NAME) for one in path], types.NAME)
         case "pg_backend_pid", []:
             return constant(str(context.process_id()), types.INT4)
