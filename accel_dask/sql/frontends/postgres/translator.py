@@ -32,6 +32,7 @@ from accel_dask.sql.frontends.postgres.syntax.expressions import ExpressionParse
 from accel_dask.sql.frontends.postgres.syntax.statements import MAX_TEXT, parse, parse_commands
 from accel_dask.sql.frontends.postgres.syntax.tokens import Kind, Tokens
 from accel_dask.sql.frontends.postgres.syntax.tree import (
+    Call,
     Constant,
     Declare,
     Expression,
@@ -42,6 +43,7 @@ from accel_dask.sql.frontends.postgres.syntax.tree import (
     Select,
     SessionCall,
     Statement,
+    Target,
 )
 from accel_dask.sql.frontends.postgres.translate.context import Context, Parameters, SchemaName
 from accel_dask.sql.frontends.postgres.translate.expressions import Expressions
@@ -202,11 +204,13 @@ class PostgresTranslator(CachingTranslator[Context, _Result]):
         return QueryText(text)
 
     def _parse_query(self, text: str, *, has_markers: bool) -> QueryTree:
-        if has_markers and any(map(text.lower().__contains__, SESSION_FUNCTIONS)):
-            raise NotSeparable  # Some calls are recognized by their WHERE clause.
         match parse(text):
             case (QueryText(query),), trees:
-                return trees[query]
+                match trees[query].body:
+                    case Select((Target(Call(name)),)) if has_markers and name in SESSION_FUNCTIONS:
+                        raise NotSeparable  # Some calls are recognized by their WHERE clause.
+                    case _:
+                        return trees[query]
             case _:
                 raise InvalidQuery("The SQL text must consist of exactly one query.")
 
