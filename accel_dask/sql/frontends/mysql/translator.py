@@ -204,11 +204,10 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
 
     def _parse_query(self, text: str, *, has_markers: bool) -> _Query:
         tree = parse(text)
-        is_grouped = has_markers and "group" in text.lower()
+        is_grouped = has_markers and tree.find(exp.Group) is not None
         columns = tree.find_all(exp.Column) if is_grouped else ()
-        parameters = marks(tree) if "?" in text else []
         grouped = frozenset(folded(column.name) for column in columns)
-        return _Query(tree, parameters, grouped, TreeOwner(tree.walk()))
+        return _Query(tree, marks(tree), grouped, TreeOwner(tree.walk()))
 
     def _parse_predicate(
         self, text: str, indexes: Mapping[int, int], values: Sequence[LiteralValue]
@@ -234,8 +233,7 @@ class MySqlTranslator(CachingTranslator[Context, tuple[Relation, int]]):
             [(name, lists.get(node)) for name, node in fixed_columns(tree, lists, is_clause=flag)]
             for flag in (False, True)
         ]
-        parameters = marks(tree) if "?" in text else []
-        predicate = _Predicate(tree, parameters, literals, fixed, TreeOwner(tree.walk()))
+        predicate = _Predicate(tree, marks(tree), literals, fixed, TreeOwner(tree.walk()))
         return Predicate(
             predicate, {index for _, index in literals}, isinstance(tree, _CONNECTIVES)
         )
