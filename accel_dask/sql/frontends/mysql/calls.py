@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import re
 from collections.abc import Callable, Iterable
 from functools import cache, partial, reduce
 from typing import Final
@@ -309,7 +308,9 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "separator")
     counts, scope, inner = scope.reference_counts(), _argument_scope(scope), node.this
     keys: list[tuple[Value, str]] = []
+    is_descending = False
     if isinstance(inner, exp.Order):
+        is_descending = any(key.args.get("desc") for key in inner.expressions[:1])
         inner, keys = inner.this, _sort_keys(inner, scope)
     is_distinct = isinstance(inner, exp.Distinct)
     if is_distinct and isinstance(inner.expressions[0], exp.Concat):
@@ -326,7 +327,7 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
                 "order by the expression that is concatenated, as in "
                 "GROUP_CONCAT(DISTINCT a ORDER BY a)",
             )
-        return _distinct_strings(rows, value, separator, keys[0][1] if keys else "ASC")
+        return _distinct_strings(rows, value, separator, is_descending=is_descending)
     if is_distinct and not value.is_constant:
         # With DISTINCT, DuckDB can sort only by the aggregated value itself. The values are
         # therefore sorted first and converted to strings afterward.
@@ -342,10 +343,12 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
     return rows.call("string_agg", TEXT, text, separator.sql + _order_by(keys))
 
 
-def _distinct_strings(rows: aggregates.Rows, text: Value, separator: Value, how: str) -> Value:
+def _distinct_strings(
+    rows: aggregates.Rows, text: Value, separator: Value, *, is_descending: bool
+) -> Value:
     """Translate GROUP_CONCAT(DISTINCT text) where `text` has a case-insensitive collation."""
     pairs = rows.call("array_agg", TEXT, Sql("struct_pack(k := {}, v := {})", text.sort_key, text))
-    ordered = Sql("list_reverse_sort({})" if how.startswith("DESC") else "list_sort({})", pairs)
+    ordered = Sql("list_reverse_sort({})" if is_descending else "list_sort({})", pairs)
     items = Sql("list_transform({}, lambda pair: struct_extract(pair, 'v'))", ordered)
     exact, ignoring_case = (rows.call("count", INTEGER, x) for x in (text, text.distinct_key))
     return guarded(
@@ -385,11 +388,6 @@ def sorted_by(keys: Iterable[tuple[object, str]]) -> str:
     return listed(Sql("{} {}", key, how) for key, how in keys)
 
 
-_PEER_FRAME: Final = re.compile(
-    "RANGE BETWEEN (UNBOUNDED PRECEDING|CURRENT ROW) AND (CURRENT ROW|UNBOUNDED FOLLOWING)"
-)
-
-
 def window(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "partition_by", "order", "spec", "alias", "over")
     name = node.this.name.upper()
@@ -411,29 +409,45 @@ def window(node: exp.Expr, scope: Scope) -> Value:
     if given and not all(isinstance(key.this, exp.Null) for key in given.expressions):
         order = sorted_by(_sort_keys(given, inner))
     else:
-        order, frame = _unordered(name, frame, scope)
+        order, frame = _unordered(name, parts.get("spec"), frame, scope)
     keyed = partition and "PARTITION BY " + partition, order and "ORDER BY " + order
     over = Over(" OVER ({})", joined(" ", filter(None, (*keyed, frame))))
     return _aggregate(name, node.this.expressions, inner, over)
 
 
-def _unordered(name: str, frame: str, scope: Scope) -> tuple[str, str]:
+def _unordered(name: str, spec: exp.Expr | None, frame: str, scope: Scope) -> tuple[str, str]:
     """Return the order and the frame for the function `name` over a window without ORDER BY.
 
     The function sees the rows in `scope.row_order`. All rows remain peers, so they have the same
     rank, and a RANGE frame contains all of them.
     """
-    if frame.startswith("RANGE") and not _PEER_FRAME.fullmatch(frame):
+    unit = spec.text("kind").upper() if spec else ""
+    if spec and unit == "RANGE" and not _contains_all_peers(spec):
         raise InvalidQuery(
             "This RANGE frame needs an ORDER BY in its window, or bounds such as BETWEEN "
             "UNBOUNDED PRECEDING AND CURRENT ROW."
         )
     order = scope.row_order
-    if frame.startswith("ROWS") and name not in aggregates.RANKS:
+    if unit == "ROWS" and name not in aggregates.RANKS:
         return order, frame
     if name in {"FIRST_VALUE", "LAST_VALUE", "NTH_VALUE"}:
         return order, order and "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
     return order if name in {"LAG", "LEAD", "NTILE", "ROW_NUMBER"} else "", ""
+
+
+def _contains_all_peers(frame: exp.Expr) -> bool:
+    """Return whether each bound of `frame` is the current row, or UNBOUNDED on its own side."""
+    for which, side in ("start", "PRECEDING"), ("end", "FOLLOWING"):
+        bound = frame.args.get(which) or "CURRENT ROW"
+        if not isinstance(bound, str) or (
+            bound.upper() == "UNBOUNDED" and _side(frame, which) != side
+        ):
+            return False
+    return True
+
+
+def _side(frame: exp.Expr, which: str) -> str:
+    return "FOLLOWING" if frame.text(f"{which}_side").upper() == "FOLLOWING" else "PRECEDING"
 
 
 def _frame(frame: exp.Expr | None, scope: Scope) -> str:
@@ -448,8 +462,7 @@ def _frame(frame: exp.Expr | None, scope: Scope) -> str:
 
 
 def _bound(frame: exp.Expr, which: str, scope: Scope) -> str:
-    bound = frame.args.get(which) or "CURRENT ROW"
-    side = "FOLLOWING" if frame.text(f"{which}_side").upper() == "FOLLOWING" else "PRECEDING"
+    bound, side = frame.args.get(which) or "CURRENT ROW", _side(frame, which)
     if isinstance(bound, str):
         return f"UNBOUNDED {side}" if bound.upper() == "UNBOUNDED" else "CURRENT ROW"
     if isinstance(bound, exp.Interval):
