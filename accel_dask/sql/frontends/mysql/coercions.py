@@ -415,13 +415,13 @@ def _are_compared_as_digits(values: Sequence[Value]) -> bool:
     """
     integers = [value for value in values if value.kind is Kind.INTEGER]
     kinds = {value.kind for value in values} - {Kind.INTEGER}
-    lengths = {len(value.sql) for value in integers if value.is_constant}
+    lengths = {len(str(value.constant)) for value in integers if value.is_constant}
     if not integers or kinds not in ({Kind.DATE}, {Kind.DATETIME}) or lengths - {8, 14}:
         return False
     fits = lengths <= {8 if kinds == {Kind.DATE} else 14}
     if not all(value.is_constant for value in integers):
         return fits and kinds == {Kind.DATE}
-    if not all(date_literal(value.sql) for value in integers):
+    if not all(date_literal(str(value.constant)) for value in integers):
         return fits
     # MySQL reads the constants as dates only for a column. This matters if the lengths differ.
     others = [value for value in values if not value.is_function_result]

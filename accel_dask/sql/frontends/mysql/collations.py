@@ -72,7 +72,7 @@ def ignores_case(values: Sequence[Value], *, is_ordered: bool = False) -> bool:
 
     `is_ordered` is false if the strings are only tested for equality.
     """
-    known = [value for value in values if value.sql != "NULL"]
+    known = [value for value in values if not value.is_null]
     if not is_ordered:
         known = [value for value in known if not is_caseless(value.constant)]
     elif _differ_only_in_digits(known):

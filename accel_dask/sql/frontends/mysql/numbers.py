@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from accel_dask.sql import compose
 from accel_dask.sql import types as duckdb_types
-from accel_dask.sql.compose import Sql, excerpt
+from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.constructs import Volatile
 from accel_dask.sql.frontends.doubles import ROUND_TO_EVEN
 from accel_dask.sql.frontends.mysql.coercions import as_double, as_number, rounded_to
@@ -137,8 +137,8 @@ def divide(left: Value, right: Value) -> Value:
         # only if that truncation cannot turn a nonzero remainder into zero.
         if divisor.numerator <= 10**carried and carried > places:
             ratio = dividend, divisor
-    # Drop the outer parentheses, because the planner limits their nesting depth.
-    shown = Sql("CAST({} AS {})", excerpt(sql, 1, len(sql) - 1), decimal(places).engine)
+    # Omit the outer parentheses, because the planner limits their nesting depth.
+    shown = Sql("CAST({} AS {})", _product(digits, carried), decimal(places).engine)
     result = Value(sql, kind, unscaled=Sql("({})", digits), shown=shown, ratio=ratio)
     return _with_quotient(result, Quotient(a, b, carried)) if is_cheap else result
 
@@ -225,8 +225,12 @@ def divide_whole(left: Value, right: Value) -> Value:
 
 def scaled(digits: str, places: int) -> str:
     """Return SQL that divides the integer expression `digits` by `10 ** places`, as a decimal."""
+    return Sql("({})", _product(digits, places)) if places else _product(digits, 0)
+
+
+def _product(digits: str, places: int) -> str:
     whole = Sql("CAST({} AS DECIMAL(38,0))", digits)
-    return Sql("({} * {})", whole, _unit(places)) if places else whole
+    return Sql("{} * {}", whole, _unit(places)) if places else whole
 
 
 def _unit(places: int) -> str:

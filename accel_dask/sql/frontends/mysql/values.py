@@ -59,6 +59,12 @@ class Slot(Sql):
     __slots__ = ()
 
 
+class Null(str):
+    """The keyword NULL. It is not composed, because it counts as syntax."""
+
+    __slots__ = ()
+
+
 class Kind(StrEnum):
     """The categories of types. MySQL treats all types in one category alike.
 
@@ -240,7 +246,12 @@ class Value(Struct, frozen=True):
 
     @property
     def is_constant(self) -> bool:
-        return self.constant is not None or self.sql == "NULL"
+        return self.constant is not None or self.is_null
+
+    @property
+    def is_null(self) -> bool:
+        """Whether the value is the constant NULL, and not only an expression of its type."""
+        return isinstance(self.sql, Null)
 
     @property
     def is_table_column(self) -> bool:
@@ -356,7 +367,7 @@ class Value(Struct, frozen=True):
         return self.sql
 
 
-NULL: Final = Value("NULL", Type(Kind.NULL, '"NULL"'))
+NULL: Final = Value(Null("NULL"), Type(Kind.NULL, '"NULL"'))
 
 
 def literal(value: Constant) -> Value:

@@ -9,13 +9,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from itertools import islice
-from typing import Final
+from typing import Final, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from accel_dask.errors import InvalidQuery, TextLimit
-from accel_dask.sql.compose import Sql, concatenated, excerpt, listed, number, string
+from accel_dask.sql.compose import Composed, Sql, concatenated, listed, number, string
 from accel_dask.sql.frontends.constructs import (
     Aggregate,
     NestedQuery,
@@ -52,6 +52,16 @@ _ISO: Final = re.compile(
     re.ASCII,
 )
 """Matches a date, or a timestamp in whole seconds that is local or in UTC."""
+_CHAINED: Final = {"({0} + {1})": " + ", "({0} || {1})": " || "}
+
+
+class _Chain(Composed):
+    """Operands with one operator between them. The first and last parts are parentheses."""
+
+    __slots__ = ()
+
+    def __new__(cls, *parts: str) -> Self:
+        return cls._new("".join(parts), parts)
 
 
 class Value(Struct, frozen=True):
@@ -201,15 +211,12 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
     for at, operand in enumerate(operands):
         if template.count(f"{{{at}}}") > 1:
             check_repeatable(operand)
-    if (
-        operands
-        and operands[0].template == template
-        and template in ("({0} + {1})", "({0} || {1})")
-    ):
+    if operator := _CHAINED.get(template):
+        left, right = fragments[:2]
         # Extend the chain, because the planner limits the depth of parentheses.
-        chain = excerpt(fragments[0], 0, len(fragments[0]) - 1).parts
-        sql = concatenated(*chain, f" {template.split()[1]} ", fragments[1], ")")
-        return Value(sql, kind, template=template)
+        is_chain = operands[0].template == template
+        start = left.parts[:-1] if is_chain and isinstance(left, _Chain) else ("(", left)
+        return Value(_Chain(*start, operator, right, ")"), kind, template=template)
     return Value(Sql(template, *fragments, **pieces), kind, template=template)
 
 
