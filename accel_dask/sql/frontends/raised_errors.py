@@ -7,6 +7,7 @@ The cast fails, and DuckDB quotes the string in its error message.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from accel_dask.errors import AccelError
@@ -14,7 +15,6 @@ from accel_dask.sql.compose import Sql, joined, string
 
 _MARK: Final = "error: "
 _QUOTED: Final = re.compile(rf"Could not convert string ['\"]{_MARK}([^'\"]+)")
-_WRITTEN: Final = re.compile(rf"'{_MARK}([^'\"]+)'")
 
 
 def failing_cast(message: str, to: str, *details: str) -> str:
@@ -32,9 +32,13 @@ def raised_message(error: AccelError) -> str | None:
     return found[1] if found else None
 
 
-def without_details(error: AccelError, sql: str) -> str | None:
-    """Return the text of `error` without any values, if a `failing_cast` in `sql` caused it."""
-    raised = raised_message(error) or ""
-    written = (message for message in _WRITTEN.findall(sql) if raised.startswith(message))
-    message = max(written, key=len, default="").rstrip(": ")
-    return f"Could not convert string '{_MARK}{message}'." if message else None
+def without_details(error: AccelError, literals: Iterable[object]) -> str | None:
+    """Return the text of `error` without any values, if a `failing_cast` caused it.
+
+    `literals` are the values of the literals in the user's own statement. The result quotes one of
+    them and nothing else, so it is safe even if a hidden value imitates a message.
+    """
+    quoted = _MARK + (raised_message(error) or "")
+    own = (one for one in literals if isinstance(one, str) and quoted.startswith(one))
+    message = max(own, key=len, default="").rstrip(": ")
+    return f"Could not convert string '{message}'." if len(message) > len(_MARK) else None
