@@ -228,21 +228,22 @@ class SelectWriter:
                 return self._key(node) if value.is_constant else value.group_key or value.sql
 
     def _sorted(self, node: Expression) -> str:
-        key = self._key(node)
-        if self._node.distinct == () and not key.isdecimal():
-            raise InvalidQuery(
-                "for SELECT DISTINCT, ORDER BY expressions must appear in select list"
-            )
-        return key
+        return self._key(node, must_be_output=self._node.distinct == ())
 
-    def _key(self, node: Expression) -> str:
+    def _key(self, node: Expression, *, must_be_output: bool = False) -> str:
         if at := self._position(node):
             sortable(self._outputs[at - 1].value)
             return str(at)
         value = sortable(self._expressions.value(node))
         same = (at for at, output in enumerate(self._outputs, 1) if output.value.sql == value.sql)
+        if at := next(same, 0):
+            return str(at)
+        if must_be_output:
+            raise InvalidQuery(
+                "for SELECT DISTINCT, ORDER BY expressions must appear in select list"
+            )
         # DuckDB would interpret a bare constant as a column position.
-        return str(next(same, Sql("coalesce({})", value.sql) if value.is_constant else value.sql))
+        return Sql("coalesce({})", value.sql) if value.is_constant else value.sql
 
     def _position(self, node: Expression) -> int:
         self._context.spend(len(self._outputs))
