@@ -41,7 +41,7 @@ def without_errors(node: Expression) -> tuple[Expression, list[Check]] | None:
     Raises:
         UnsupportedExpression: If a rollup cannot compute one of the new expressions.
     """
-    checks: dict[tuple[tuple[str, str], _Path], Check] = {}
+    checks: dict[tuple[tuple[str, str, bool], _Path], Check] = {}
 
     def visit(part: Expression, path: _Path, is_evaluated: bool) -> Expression:
         eager = _EAGER_OPERANDS.get(part.operator, len(part.operands)) if is_evaluated else 0
@@ -62,7 +62,7 @@ def without_errors(node: Expression) -> tuple[Expression, list[Check]] | None:
             failure, safe = part, replace(part, operands=(NULL,))
         else:
             (condition, failure), safe, tested = *_separated(part), part.operands[1]
-        key = part.key, condition.key
+        key = part.key, tested.key, condition is tested
         if any((key, path[:n]) in checks for n in range(len(path) + 1)):
             return safe
         guarded = {column.key for test, _ in path for column in test.columns}

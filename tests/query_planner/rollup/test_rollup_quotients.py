@@ -138,6 +138,8 @@ def test_only_the_selected_rows_raise_the_error_of_a_measure(
         "WHEN items > 0 THEN price ELSE {}",
         "WHEN nullif(items, 0) > 0 THEN price ELSE {}",
         "WHEN currency = 1 THEN 0 WHEN items = 0 THEN {} ELSE price",
+        "WHEN currency < 9 THEN 1 ELSE {0} END + CASE WHEN items > 0 THEN 1 ELSE {0}",
+        "WHEN items < 0 THEN {0} ELSE 1 END + CASE WHEN items = 0 THEN {0} ELSE 1",
     ],
 )
 @pytest.mark.parametrize("failure", ["CAST('no items' AS INTEGER)", "'no items'::DECIMAL(9, 2)"])
