@@ -52,9 +52,9 @@ def _date_or_timestamp(node: exp.Expr, read: Read) -> Node:
     return value
 
 
-def _on_timestamp(op: str, value: Node, text: str) -> Node:
+def _on_timestamp(op: str, value: Node, unit: str, *numbers: int) -> Node:
     """Apply `op` to `value` as a TIMESTAMP. The result has a time zone if `value` has one."""
-    found = Node(op, TIMESTAMP, (cast(value, TIMESTAMP),), text=text)
+    found = Node(op, TIMESTAMP, (cast(value, TIMESTAMP),), text=unit, numbers=numbers)
     return coerced(found, TIMESTAMPTZ) if value.type == TIMESTAMPTZ else found
 
 
@@ -134,7 +134,7 @@ def elapsed_comparison(node: exp.Expr, read: Read) -> tuple[Node, Node] | None:
         return None
     end, start = in_utc(read(difference.this)), in_utc(read(difference.expression))
     limit = shift(start, interval, "+")
-    if not end.type == start.type == TIMESTAMP or limit.text.endswith(("MONTH", "YEAR")):
+    if not end.type == start.type == TIMESTAMP or limit.text in {"MONTH", "YEAR"}:
         refuse(describe(node), "it must compare two timestamps' difference with at most weeks")
     return end, limit
 
@@ -158,7 +158,7 @@ def shift(value: Node, interval: exp.Interval, sign: str) -> Node:
             "the interval must be an integer literal with a unit, as in INTERVAL 3 DAY",
         )
     count = int(text) * (-1 if sign == "-" else 1)
-    return _on_timestamp("shift", value, f"{count} {unit}")
+    return _on_timestamp("shift", value, unit, count)
 
 
 def _abs(node: exp.Expr, read: Read) -> Node:
@@ -190,8 +190,7 @@ def _slice(value: Node, start: Node, length: Node | None, what: str) -> Node:
         refuse(what, "the arguments must be a string and literal positions")
     if int(start.text) < 1 or (length is not None and int(length.text) < 0):
         refuse(what, "databases treat zero and negative positions differently")
-    text = start.text if length is None else f"{start.text},{length.text}"
-    return Node("substring", VARCHAR, (value,), text=text)
+    return Node("substring", VARCHAR, (value,), numbers=tuple(int(one.text) for one in numbers))
 
 
 def _concatenated(node: exp.Expr, read: Read) -> Node:

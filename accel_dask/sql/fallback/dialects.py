@@ -65,7 +65,7 @@ class PostgresWriter(Writer):
         return f"({' = '.join(map(array, node.args))})"
 
     def shifted(self, node: Node) -> str:
-        return f"({self.expression(node.args[0])} + INTERVAL '{node.text}')"
+        return f"({self.expression(node.args[0])} + INTERVAL '{node.numbers[0]} {node.text}')"
 
     def add_days(self, node: Node) -> str:
         return f"({self.expression(node.args[0])} + ({node.text}))"
@@ -139,7 +139,7 @@ class TrinoWriter(Writer):
         return self.cast(written, decimal(node.digits, node.type.scale), node.digits)
 
     def shifted(self, node: Node) -> str:
-        count, unit = node.text.split()
+        (count,), unit = node.numbers, node.text
         return f"date_add('{unit}', {count}, {self.expression(node.args[0])})"
 
     def add_days(self, node: Node) -> str:
@@ -222,8 +222,7 @@ class SparkWriter(Writer):
         return self._unsigned(written) if is_signed else written
 
     def shifted(self, node: Node) -> str:
-        number, unit = node.text.split()
-        count = int(number)
+        (count,), unit = node.numbers, node.text
         if unit == "WEEK":
             count, unit = 7 * count, "DAY"
         sign = "-" if count < 0 else "+"
@@ -324,7 +323,7 @@ class MariaDbWriter(Writer):
         return f"({start} + INTERVAL ({minutes}) MINUTE)"
 
     def shifted(self, node: Node) -> str:
-        count, unit = node.text.split()
+        (count,), unit = node.numbers, node.text
         value = self.expression(node.args[0])
         return self._in_calendar(f"{value} + INTERVAL ({count}) {unit}", value, node.type)
 
@@ -412,7 +411,7 @@ class StarRocksWriter(MariaDbWriter):
         return f"date_trunc('{node.text.lower()}', {self.expression(node.args[0])})"
 
     def shifted(self, node: Node) -> str:
-        count, unit = node.text.split()
+        (count,), unit = node.numbers, node.text
         return f"date_add({self.expression(node.args[0])}, INTERVAL {count} {unit})"
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from sqlglot import exp
@@ -324,7 +325,7 @@ class Reader:
         rank = Node("null", BIGINT, size=63)
         if type(call) is exp.Ntile and call.this and offset_of(call.this) > 0:
             check_arguments(call, "this")
-            return over.apply(f"ntile {offset_of(call.this)}", rank)
+            return over.apply("ntile", rank, numbers=(offset_of(call.this),))
         check_arguments(call)
         return over.apply(_RANKS.get(type(call)) or refuse(over.construct), rank)
 
@@ -332,13 +333,13 @@ class Reader:
         """Compile `lag` or `lead`. The default becomes a CASE, because MariaDB has none."""
         check_arguments(call, "this", "offset", "default")
         offset = call.args.get("offset")
-        name = f"{call.key} {1 if offset is None else offset_of(offset)}"
+        apply = partial(over.apply, call.key, numbers=(1 if offset is None else offset_of(offset),))
         value = self._typed(call.this)
-        found = over.apply(name, value, value)
+        found = apply(value, value)
         if call.args.get("default") is None:
             return found
         marker = literals.integer(1)
-        is_outside = Node("is_null", BOOLEAN, (over.apply(name, marker, marker),))
+        is_outside = Node("is_null", BOOLEAN, (apply(marker, marker),))
         default = self.read(call.args["default"])
         result = _case_of([is_outside], [default, found])
         if result.type != value.type or contains_window(default):

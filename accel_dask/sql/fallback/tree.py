@@ -40,6 +40,8 @@ class Node:
     """The subquery. The outer columns of an `exists` or `scalar` subquery are in `args`."""
     is_constant: bool = False
     """Whether this is a subquery column that has the same value in every row."""
+    numbers: tuple[int, ...] = ()
+    """The arguments that must be literals, such as the 3 of `INTERVAL 3 DAY` or of `ntile(3)`."""
     direction: Direction = ASCENDING
     """The direction of a window's `sort_key`."""
 

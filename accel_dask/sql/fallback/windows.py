@@ -44,11 +44,13 @@ class Over:
     is_sliding: bool
     """Whether rows leave the frame as it advances."""
 
-    def apply(self, name: str, result: Node, *arguments: Node) -> Node:
+    def apply(
+        self, name: str, result: Node, *arguments: Node, numbers: tuple[int, ...] = ()
+    ) -> Node:
         """Return the call of the window function `name`, with the type and size of `result`."""
         if any(map(contains_window, (*arguments, self.partition, self.sort))):
             refuse(self.construct, "window functions cannot be nested")
-        function = Node("function", NULL, arguments, text=name)
+        function = Node("function", NULL, arguments, text=name, numbers=numbers)
         return Node(
             "window",
             result.type,

@@ -398,11 +398,10 @@ class Writer:
             node.text,
         )
         over = f" OVER ({' '.join(filter(None, clauses))})"
-        name, *numbers = function.text.split()
-        if name in AGGREGATES:
+        if (name := function.text) in AGGREGATES:
             call = Node(name, node.type, function.args, size=node.size)
             return self.aggregate(call, self.aggregated(call) if call.args else "", over)
-        arguments = [*map(self.expression, function.args), *numbers]
+        arguments = [*map(self.expression, function.args), *map(str, function.numbers)]
         return f"{name.upper()}({', '.join(arguments)}){over}"
 
     def checked_division(self, node: Node) -> str:  # noqa: ARG002 - dialects read it
@@ -458,13 +457,13 @@ class Writer:
         raise NotPortable(f"The function {node.text} is not supported in the {self.name} dialect.")
 
     def substring(self, node: Node) -> str:
-        return f"SUBSTRING({self.expression(node.args[0])}, {node.text.replace(',', ', ')})"
+        return f"SUBSTRING({self.expression(node.args[0])}, {', '.join(map(str, node.numbers))})"
 
     def truncated(self, node: Node) -> str:
         return f"DATE_TRUNC('{node.text}', {self.expression(node.args[0])})"
 
     def shifted(self, node: Node) -> str:
-        count, unit = node.text.split()
+        (count,), unit = node.numbers, node.text
         return f"({self.expression(node.args[0])} + INTERVAL '{count}' {unit})"
 
     def add_days(self, node: Node) -> str:  # noqa: ARG002 - dialects read it

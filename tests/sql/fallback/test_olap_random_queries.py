@@ -122,7 +122,9 @@ def test_random_queries_on_extreme_values_match_duckdb(
                 continue
             try:
                 check(world, worlds, sql, is_total=is_total)
-            except EngineFailed, EngineDisagrees:
+            except (EngineFailed, EngineDisagrees) as error:
+                if "syntax" in str(error).lower():  # No value can cause a syntax error.
+                    raise
                 failed += 1
             except UnsupportedQuery as error:  # the in-memory route also rejects such a sum
                 if "more than 64 bits" not in str(error):
