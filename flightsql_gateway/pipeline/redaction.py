@@ -7,9 +7,7 @@ from typing import Final
 
 from accel_dask import errors
 from accel_dask.errors import AccelError
-from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.frontends.raised_errors import without_details
-from accel_dask.sql.lexer.fingerprint import DUCKDB
 from flightsql_gateway.pipeline.requests.query import Query
 
 _ABOUT_REQUEST: Final = frozenset([
@@ -57,10 +55,7 @@ def redact(error: AccelError, query: Query, *, has_tried_fallback: bool) -> None
     if is_hidden and kind in _ABOUT_STATEMENT:
         message = f"Endpoint {query.principal.endpoint} failed."
     elif kind is errors.InvalidQuery and query.authorization and not has_tried_fallback:
-        source = query.authorization.source or Statement(query.authorization.statement)
-        message = without_details(error, DUCKDB.values(source.fingerprint)) or _run_time_message(
-            error
-        )
+        message = without_details(error, query.authorization.statement) or _run_time_message(error)
     elif kind is errors.UnsupportedQuery and query.is_protected:
         message = "A construct or value in the query, such as a time zone, is not supported."
     else:

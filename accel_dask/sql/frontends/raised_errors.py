@@ -7,11 +7,12 @@ The cast fails, and DuckDB quotes the string in its error message.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from typing import Final
 
 from accel_dask.errors import AccelError
 from accel_dask.sql.compose import Sql, joined, string
+from accel_dask.sql.lexer.rules import unquoted
+from accel_dask.sql.lexer.tokens import code_tokens
 
 _MARK: Final = "error: "
 _QUOTED: Final = re.compile(rf"Could not convert string ['\"]{_MARK}([^'\"]+)")
@@ -32,13 +33,14 @@ def raised_message(error: AccelError) -> str | None:
     return found[1] if found else None
 
 
-def without_details(error: AccelError, literals: Iterable[object]) -> str | None:
+def without_details(error: AccelError, sql: str) -> str | None:
     """Return the text of `error` without any values, if a `failing_cast` caused it.
 
-    `literals` are the values of the literals in the user's own statement. The result quotes one of
-    them and nothing else, so it is safe even if a hidden value imitates a message.
+    `sql` is the user's own statement. The result quotes one of its string literals and
+    nothing else, so it is safe even if a hidden value imitates a message.
     """
     quoted = _MARK + (raised_message(error) or "")
-    own = (one for one in literals if isinstance(one, str) and quoted.startswith(one))
+    strings = (unquoted(token.text) for token in code_tokens(sql) if token.kind == "string")
+    own = (one for one in strings if quoted.startswith(one))
     message = max(own, key=len, default="").rstrip(": ")
     return f"Could not convert string '{message}'." if len(message) > len(_MARK) else None

@@ -8,18 +8,18 @@ import pytest
 from accel_dask.errors import InvalidQuery
 from accel_dask.sql.compose import string
 from accel_dask.sql.frontends.raised_errors import failing_cast, raised_message, without_details
-from accel_dask.sql.lexer.fingerprint import DUCKDB
 
 
 def redacted(expression: str, hidden: str) -> str | None:
     with pytest.raises(duckdb.ConversionException) as raised:
         duckdb.connect().sql(f"SELECT {expression} FROM (SELECT {string(hidden)} AS x)").fetchall()
-    literals = DUCKDB.values(DUCKDB.fingerprint(f"SELECT {expression} FROM t"))
-    return without_details(InvalidQuery(str(raised.value)), literals)
+    return without_details(InvalidQuery(str(raised.value)), f"SELECT {expression} FROM t")
 
 
-def test_details_are_removed() -> None:
-    text = redacted(failing_cast("too large: ", "INTEGER", "x"), "secret")
+@pytest.mark.parametrize("items", [2, 10_000])
+def test_details_are_removed(items: int) -> None:
+    failure = failing_cast("too large: ", "INTEGER", "x")
+    text = redacted(f"{failure}, 0 IN {tuple(range(items))}", "secret")
     assert raised_message(InvalidQuery(text or "")) == "too large"
 
 
