@@ -92,18 +92,17 @@ def rows_query(
     Each column is passed as one JSON array, which DuckDB parses much faster than VALUES. A column
     that has the same value in every row is passed as a constant.
     """
-    given, items = set[str]().union(*rows), []
+    given, items, varies = set[str]().union(*rows), [], False
     for name, kind in columns.items():
         default = defaults.get(name) if defaults else None
         values = [row.get(name, default) for row in rows] if name in given else [default]
         if (kind.element and name in given) or values.count(values[0]) < len(values):
-            array = string(json.dumps(values, separators=(",", ":")))
+            array, varies = string(json.dumps(values, separators=(",", ":"))), True
             sql = Sql("unnest(from_json({}, '[\"{}\"]'))", array, kind.engine)
         else:
             text = "NULL" if values[0] is None else string(str(values[0]))
             sql = Sql("CAST({} AS {})", text, kind.engine)
         items.append(Sql("{} AS {}", sql, identifier(name)))
-    varies = any(item.startswith("unnest") for item in items)
     return "SELECT " + listed(items) + ("" if varies else f" FROM range({len(rows)})")
 
 
