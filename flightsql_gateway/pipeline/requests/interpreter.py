@@ -20,8 +20,11 @@ MAX_PAUSE_SECONDS: Final = 1.0
 HEAP_GROWTH: Final = 1.5
 """The factor by which the heap must have grown since the last full garbage collection."""
 _YOUNG_OBJECTS: Final = 700
-"""The new objects that start a young collection. With Python's default of 2,000, each collection of
-the middle generation stops a busy gateway for 10 ms.
+"""The new objects that start a young collection. Python's default is 2,000."""
+_YOUNG_COLLECTIONS: Final = 2
+"""The threshold of the middle generation. A freed object offsets a new one, so a young collection
+of a gateway with full caches has far more than `_YOUNG_OBJECTS`. With Python's default of 10, each
+collection of the middle generation takes 12 ms, and determines the 99th percentile latency.
 """
 _COLLECTIONS_PER_CHECK: Final = 10
 """Measuring the heap takes as long as a young collection, so it is not done after each."""
@@ -49,7 +52,7 @@ class FullCollections:
 
     def install(self) -> None:
         """Apply the rule to this process from now on, and keep the other collections short."""
-        gc.set_threshold(_YOUNG_OBJECTS)
+        gc.set_threshold(_YOUNG_OBJECTS, _YOUNG_COLLECTIONS)
         if sys.getallocatedblocks():  # Without Python's own allocator, the heap's size is unknown.
             gc.callbacks.append(self._on_collection)
             self._on_collection("stop", {"generation": 2})
