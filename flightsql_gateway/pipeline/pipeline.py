@@ -55,6 +55,7 @@ from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.run_lock import RunLock, Turn, unlocked
+from flightsql_gateway.pipeline.requests.throttle import ShortQueries
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.lookup import NOT_CACHED, Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
@@ -151,7 +152,8 @@ class Pipeline:
         self.step_rates: Final = UserRates(tenants, counts_steps=True)
         self.named_calls: Final = NamedQueries()
         self._descriptions = Descriptions(self.planner, self.results, self.advice, self.run)
-        self._run_locks = TenantLocal(tenants, lambda _: RunLock())
+        short_queries = ShortQueries()
+        self._run_locks = TenantLocal(tenants, lambda _: RunLock(short_queries=short_queries))
         self._parts = parts
 
     def run(

@@ -29,6 +29,7 @@ from accel_dask.model.fair_slots import NO_USER
 from accel_dask.model.ids import TenantId
 from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS
 from flightsql_gateway.pipeline.requests.run_lock import unlocked
+from flightsql_gateway.pipeline.requests.throttle import SHORT_QUERY_SECONDS
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_CPU_SECONDS: Final = 5.0
@@ -47,8 +48,6 @@ BURST_SECONDS: Final = 0.5
 """The CPU time by which a tenant can exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after it sends a statement."""
-SHORT_QUERY_SECONDS: Final = 0.025
-"""How long a new query has priority over the bulk work of other tenants."""
 _PAUSE_POLL_SECONDS: Final = 0.004
 _ARRIVAL_SECONDS: Final = 0.003
 """A new statement counts as running for this long, even before it has a slot."""

@@ -12,8 +12,11 @@ blocks without `unlocked` therefore delays its own tenant briefly, but cannot ca
 from __future__ import annotations
 
 import threading
+import time
 from collections import deque
 from typing import Final
+
+from flightsql_gateway.pipeline.requests.throttle import ShortQueries, Throttle
 
 SLICE_SECONDS: Final = 0.01
 """How long a thread waits for each thread ahead of it. Most hold the lock for a millisecond."""
@@ -22,7 +25,11 @@ SLICE_SECONDS: Final = 0.01
 class RunLock:
     """The lock of one tenant. The users whose threads wait for it take turns. Thread-safe."""
 
-    def __init__(self, slice_seconds: float = SLICE_SECONDS) -> None:
+    def __init__(
+        self, slice_seconds: float = SLICE_SECONDS, short_queries: ShortQueries | None = None
+    ) -> None:
+        """Create a lock. All locks of a gateway must have the same `short_queries`."""
+        self.throttle: Final = Throttle(short_queries or ShortQueries())
         self._slice_seconds = slice_seconds
         self._guard = threading.Lock()
         self._holder: Turn | None = None
@@ -72,7 +79,7 @@ class RunLock:
 class Turn:
     """A context manager that holds a run lock for `user`. It does nothing inside another one."""
 
-    __slots__ = ("lock", "user", "wakeup")
+    __slots__ = ("_cpu_at_start", "lock", "user", "wakeup")
     wakeup: threading.Lock
     """While the thread waits, it blocks on this lock."""
 
@@ -82,13 +89,17 @@ class Turn:
 
     def __enter__(self) -> None:
         if _this_thread.turn is None:
+            self._cpu_at_start = time.thread_time()
+            self.lock.throttle.begin(self)
             self.lock.acquire(self)
             _this_thread.turn = self
+            self.lock.throttle.pause()
 
     def __exit__(self, *_: object) -> None:
         if _this_thread.turn is self:
             _this_thread.turn = None
             self.lock.release(self)
+            self.lock.throttle.end(self, time.thread_time() - self._cpu_at_start)
 
 
 class unlocked:  # noqa: N801 - named like the context managers of contextlib
@@ -106,6 +117,7 @@ class unlocked:  # noqa: N801 - named like the context managers of contextlib
         if (turn := self._turn) is not None:
             turn.lock.acquire(turn, is_resuming=True)
             _this_thread.turn = turn
+            turn.lock.throttle.pause()
 
 
 class _ThisThread(threading.local):

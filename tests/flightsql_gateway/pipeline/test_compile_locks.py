@@ -31,6 +31,7 @@ from flightsql_gateway.pipeline.requests import compile_locks, interpreter
 from flightsql_gateway.pipeline.requests.compile_locks import Compilation, CompileLocks
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.requests.throttle import SHORT_QUERY_SECONDS
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 
 ACME, OTHER = TenantId("acme"), TenantId("other")
@@ -248,15 +249,11 @@ def test_bulk_work_pauses_only_for_recent_queries_of_other_tenants() -> None:
     gateway.of(ACME, lambda: False)
     assert gateway.pause(ACME) == 0
     gateway.of(OTHER, lambda: False)
-    now += compile_locks.SHORT_QUERY_SECONDS / 2
-    assert (
-        compile_locks.SHORT_QUERY_SECONDS
-        <= gateway.pause(ACME)
-        < 2 * compile_locks.SHORT_QUERY_SECONDS
-    )
+    now += SHORT_QUERY_SECONDS / 2
+    assert SHORT_QUERY_SECONDS <= gateway.pause(ACME) < 2 * SHORT_QUERY_SECONDS
     have_slots = False
     assert gateway.pause(ACME) == 0, "the other tenant's query has finished"
-    now, have_slots = now + compile_locks.SHORT_QUERY_SECONDS, True
+    now, have_slots = now + SHORT_QUERY_SECONDS, True
     assert gateway.pause(ACME) == 0, "the other tenant's query is a long one"
 
 

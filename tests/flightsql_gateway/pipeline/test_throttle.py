@@ -1,0 +1,151 @@
+"""A busy tenant pauses for the short queries of other tenants, and each pause is bounded."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+
+import pytest
+from gateway_world import World, flights
+from waiting import LONG_SECONDS
+
+from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
+from flightsql_gateway.pipeline.requests import throttle
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.run_lock import RunLock, Turn, unlocked
+from flightsql_gateway.pipeline.requests.throttle import (
+    AVERAGE_SECONDS,
+    BUSY_SHARE,
+    MAX_PAUSED_SHARE,
+    SHORT_QUERY_SECONDS,
+    ShortQueries,
+    Throttle,
+)
+
+POLL = 0.0011
+
+
+class Gateway:
+    """Two tenants and a clock that advances only during work and pauses."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.on_sleep: Callable[[], object] = lambda: None
+        self.queries = ShortQueries(lambda: self.now, self._sleep)
+        self.one, self.other = Throttle(self.queries), Throttle(self.queries)
+
+    def _sleep(self, seconds: float) -> None:
+        self.now += seconds
+        self.on_sleep()
+
+    def use(self, tenant: Throttle, share: float) -> None:
+        """Let `tenant` use `share` of a core for two seconds."""
+        for _ in range(200):
+            tenant.begin("work")
+            tenant.end("work", share * 0.01)
+            self.now += 0.01
+
+    def pause_of(self, tenant: Throttle) -> float:
+        before = self.now
+        tenant.pause()
+        return self.now - before
+
+
+@pytest.fixture
+def gateway() -> Gateway:
+    made = Gateway()
+    made.use(made.one, 0.9)
+    return made
+
+
+def test_busy_tenant_waits_for_the_end_of_a_short_query(gateway: Gateway) -> None:
+    assert gateway.pause_of(gateway.one) == 0
+    gateway.other.begin("query")
+    ends_at = gateway.now + 0.008
+    gateway.on_sleep = lambda: gateway.now >= ends_at and gateway.other.end("query", 0)
+    assert 0.008 <= gateway.pause_of(gateway.one) <= 0.008 + 3 * POLL
+    assert not gateway.queries.running
+
+
+def test_long_query_loses_its_priority(gateway: Gateway) -> None:
+    gateway.other.begin("query")
+    assert gateway.pause_of(gateway.one) == pytest.approx(SHORT_QUERY_SECONDS, abs=POLL)
+    assert gateway.pause_of(gateway.one) == 0
+    gateway.other.end("query", 0)
+    assert gateway.pause_of(gateway.one) == 0
+
+
+@pytest.mark.parametrize(("share", "pauses"), [(0.8 * BUSY_SHARE, False), (1.2 * BUSY_SHARE, True)])
+def test_only_a_busy_tenant_pauses(gateway: Gateway, share: float, pauses: bool) -> None:
+    gateway.use(gateway.one, share)
+    gateway.other.begin("query")
+    assert bool(gateway.pause_of(gateway.one)) == pauses
+
+
+def test_tenant_is_no_longer_busy_after_a_rest(gateway: Gateway) -> None:
+    gateway.now += 2 * AVERAGE_SECONDS
+    gateway.other.begin("query")
+    assert gateway.pause_of(gateway.one) == 0
+
+
+def test_busy_tenants_do_not_wait_for_each_other(gateway: Gateway) -> None:
+    gateway.other.end("work", AVERAGE_SECONDS)
+    gateway.one.begin("first")
+    gateway.other.begin("second")
+    assert gateway.pause_of(gateway.one) == gateway.pause_of(gateway.other) == 0
+
+
+def test_tenant_does_not_wait_for_itself() -> None:
+    gateway = Gateway()
+    gateway.one.begin("first")
+    gateway.one.begin("second")
+    gateway.one.end("second", AVERAGE_SECONDS)
+    assert gateway.pause_of(gateway.one) == 0
+
+
+def test_constant_queries_of_others_leave_half_of_the_time(gateway: Gateway) -> None:
+    gateway.on_sleep = lambda: gateway.other.begin("query")
+    pauses, started = list[float](), gateway.now
+    while gateway.now < started + 20:
+        gateway.on_sleep()
+        pauses.append(gateway.pause_of(gateway.one))
+        gateway.now += 0.002
+        gateway.one.end("work", 0.002)
+    assert max(pauses) <= SHORT_QUERY_SECONDS + POLL
+    assert sum(pauses) / 20 == pytest.approx(MAX_PAUSED_SHARE, abs=0.02)
+
+
+def test_statement_pauses_when_it_starts_and_when_it_resumes(gateway: Gateway) -> None:
+    lock = RunLock(LONG_SECONDS, gateway.queries)
+    lock.throttle.end("work", AVERAGE_SECONDS)
+    times = [gateway.now]
+    gateway.other.begin("first")
+    with Turn(lock, "ann"):
+        times.append(gateway.now)
+        with unlocked():
+            gateway.other.begin("second")
+        times.append(gateway.now)
+    assert times[0] < times[1] < times[2]
+
+
+def test_tenants_of_a_pipeline_see_the_queries_of_each_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with closing(World()) as world:
+        for name in ("acme", "other"):
+            world.tenant(name)
+            world.serve(name, {"flights": (1, [flights(rows=7)])})
+        world.start()
+        pipeline, pauses = world.app.pipeline, list[float]()
+        busy, quiet = (pipeline._run_locks[TenantId(name)].throttle for name in ("acme", "other"))
+        monkeypatch.setattr(busy._queries, "clock", lambda: sum(pauses))
+        monkeypatch.setattr(busy._queries, "sleep", pauses.append)
+        monkeypatch.setattr(throttle, "BUSY_SHARE", 1e-9)  # Any use of the CPU is too much.
+        quiet.begin("query")
+        query = Query(sql="FROM flights", principal=Principal("ann", TenantId("acme"), ("admin",)))
+        for has_paused in (False, True):
+            with pipeline.run(query, lambda: False) as result:
+                assert sum(map(len, result.batches())) == 7
+            assert bool(pauses) == has_paused
+        assert [*busy._queries.running] == ["query"]
