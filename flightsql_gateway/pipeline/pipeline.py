@@ -55,7 +55,7 @@ from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.run_lock import RunLock, Turn, unlocked
-from flightsql_gateway.pipeline.requests.throttle import ShortQueries
+from flightsql_gateway.pipeline.requests.throttle import ActiveTenants
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.lookup import NOT_CACHED, Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
@@ -152,8 +152,10 @@ class Pipeline:
         self.step_rates: Final = UserRates(tenants, counts_steps=True)
         self.named_calls: Final = NamedQueries()
         self._descriptions = Descriptions(self.planner, self.results, self.advice, self.run)
-        short_queries = ShortQueries()
-        self._run_locks = TenantLocal(tenants, lambda _: RunLock(short_queries=short_queries))
+        active = ActiveTenants()
+        self._run_locks = TenantLocal(
+            tenants, lambda _: RunLock(active=active), lambda lock: lock.throttle.close()
+        )
         self._parts = parts
 
     def run(

@@ -16,7 +16,7 @@ import time
 from collections import deque
 from typing import Final
 
-from flightsql_gateway.pipeline.requests.throttle import ShortQueries, Throttle
+from flightsql_gateway.pipeline.requests.throttle import ActiveTenants, Throttle
 
 SLICE_SECONDS: Final = 0.01
 """How long a thread waits for each thread ahead of it. Most hold the lock for a millisecond."""
@@ -26,10 +26,10 @@ class RunLock:
     """The lock of one tenant. The users whose threads wait for it take turns. Thread-safe."""
 
     def __init__(
-        self, slice_seconds: float = SLICE_SECONDS, short_queries: ShortQueries | None = None
+        self, slice_seconds: float = SLICE_SECONDS, active: ActiveTenants | None = None
     ) -> None:
-        """Create a lock. All locks of a gateway must have the same `short_queries`."""
-        self.throttle: Final = Throttle(short_queries or ShortQueries())
+        """Create a lock. All locks of a gateway must have the same `active`."""
+        self.throttle: Final = Throttle(active or ActiveTenants())
         self._slice_seconds = slice_seconds
         self._guard = threading.Lock()
         self._holder: Turn | None = None

@@ -2,9 +2,9 @@
 
 A gateway has one GIL. A query needs it about a dozen times, so a tenant that uses much of it delays
 every query of the others, even if only one of its threads runs at a time. Such a tenant is *busy*.
-Its statements wait at their next step until the new statements of the other tenants have ended.
+Its statements wait at their next step until the short queries of less active tenants have ended.
 
-Nothing here takes a lock. A lost update only makes an average slightly too low.
+Nothing here takes a lock. A lost update only lowers an average, or omits a pause.
 """
 
 from __future__ import annotations
@@ -16,12 +16,16 @@ from typing import Final
 
 SHORT_QUERY_SECONDS: Final = 0.025
 """How long a new query has priority over busy tenants, and over the bulk work of any other."""
-BUSY_SHARE: Final = 0.25
-"""The fraction of a core above which a tenant is busy. The time of its pauses does not count."""
+BUSY_LOAD: Final = 0.15
+"""The *load*, or CPU use in cores, above which a tenant can be busy."""
+BUSY_STATEMENTS: Final = 4
+"""The number of statements that a busy tenant is running. A lone statement is never delayed."""
 MAX_PAUSED_SHARE: Final = 0.5
-"""The largest fraction of the time for which a busy tenant pauses."""
+"""The largest fraction of the time for which a tenant pauses, however active the others are."""
+LOAD_RATIO: Final = 1.5
+"""A busy tenant pauses only for a tenant whose load is lower by this factor."""
 AVERAGE_SECONDS: Final = 0.25
-"""The window of both fractions. It is short, because other tenants are unprotected until then."""
+"""The window of the averages. It is short, because other tenants are unprotected until then."""
 _POLL_SECONDS: Final = 0.001
 """Also how long a statement keeps its priority between two steps, and while its result is sent."""
 
@@ -41,8 +45,8 @@ class _Share:
         self._at, self._value = now, self.at(now) + seconds / AVERAGE_SECONDS
 
 
-class ShortQueries:
-    """The running statements of the tenants of one gateway that are not busy."""
+class ActiveTenants:
+    """The tenants of one gateway that might be running a short query."""
 
     def __init__(
         self,
@@ -51,52 +55,57 @@ class ShortQueries:
     ) -> None:
         self.clock: Final = clock
         self.sleep: Final = sleep
-        self.running: Final[dict[Hashable, tuple[Throttle, float]]] = {}
-        """The tenant of each statement, and the time at which the statement loses its priority."""
-        self.last: tuple[Throttle | None, float] = None, 0.0
-        """The same for the statement that has ended last."""
-
-    def have_priority_over(self, tenant: Throttle, now: float) -> bool:
-        statements = self.last, *self.running.copy().values()
-        return any(now < until and owner is not tenant for owner, until in statements)
+        self.throttles: Final[set[Throttle]] = set()
 
 
 class Throttle:
     """One tenant's recent use of a gateway. Thread-safe."""
 
-    def __init__(self, queries: ShortQueries) -> None:
-        self._queries = queries
-        self._used, self._paused = _Share(), _Share()
+    def __init__(self, active: ActiveTenants) -> None:
+        self._active = active
+        self._load, self._paused = _Share(), _Share()
         self._paused_until = 0.0
+        self._running: dict[Hashable, float] = {}
+        """The time at which each running statement stops being short."""
+        self._priority_until = 0.0
+        """The time until which the short statement that has ended last keeps its priority."""
 
     def begin(self, statement: Hashable) -> None:
-        """Record that a step of `statement` starts. It has priority unless the tenant is busy."""
-        if not self._is_busy(now := self._queries.clock()):
-            self._queries.running[statement] = self, now + SHORT_QUERY_SECONDS
+        """Record that a step of `statement` starts."""
+        self._running[statement] = self._active.clock() + SHORT_QUERY_SECONDS
+        self._active.throttles.add(self)
 
     def end(self, statement: Hashable, cpu_seconds: float) -> None:
         """Record that the step has ended, and has used `cpu_seconds` in the gateway."""
-        queries = self._queries
-        self._used.add(cpu_seconds, now := queries.clock())
-        if (found := queries.running.pop(statement, None)) and now < found[1]:
-            queries.last = self, now + _POLL_SECONDS
+        self._load.add(cpu_seconds, now := self._active.clock())
+        if now < self._running.pop(statement, 0.0):
+            self._priority_until = now + _POLL_SECONDS
 
     def pause(self) -> None:
         """Wait for at most `SHORT_QUERY_SECONDS` if the tenant is busy and others have priority."""
-        queries = self._queries
-        started = now = queries.clock()
-        while (
-            self._is_busy(now)
-            and queries.have_priority_over(self, now)
-            and self._paused.at(now) < MAX_PAUSED_SHARE
-            and now - started < SHORT_QUERY_SECONDS
-        ):
-            queries.sleep(_POLL_SECONDS)
-            before, now = now, queries.clock()
+        if len(self._running) < BUSY_STATEMENTS:
+            return
+        active = self._active
+        started = now = active.clock()
+        while now - started < SHORT_QUERY_SECONDS and self._must_pause(now):
+            active.sleep(_POLL_SECONDS)
+            before, now = now, active.clock()
             # Several threads can pause at once, but their time counts only once.
             self._paused.add(max(now - max(before, self._paused_until), 0), now)
             self._paused_until = now
 
-    def _is_busy(self, now: float) -> bool:
-        paused = min(self._paused.at(now), MAX_PAUSED_SHARE)
-        return self._used.at(now) > BUSY_SHARE * (1 - paused)
+    def _must_pause(self, now: float) -> bool:
+        if (load := self._load.at(now)) <= BUSY_LOAD or self._paused.at(now) >= MAX_PAUSED_SHARE:
+            return False
+        return any(one.has_priority_over(load, now) for one in self._active.throttles - {self})
+
+    def has_priority_over(self, load: float, now: float) -> bool:
+        """Return whether a tenant with `load` must wait for a short query of this tenant."""
+        if now < self._priority_until or now < max(self._running.copy().values(), default=0.0):
+            return self._load.at(now) * LOAD_RATIO < load
+        self.close()  # Busy tenants need not examine it again before its next statement.
+        return False
+
+    def close(self) -> None:
+        """Remove the tenant from the `ActiveTenants`."""
+        self._active.throttles.discard(self)

@@ -16,10 +16,11 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.run_lock import RunLock, Turn, unlocked
 from flightsql_gateway.pipeline.requests.throttle import (
     AVERAGE_SECONDS,
-    BUSY_SHARE,
+    BUSY_LOAD,
+    BUSY_STATEMENTS,
     MAX_PAUSED_SHARE,
     SHORT_QUERY_SECONDS,
-    ShortQueries,
+    ActiveTenants,
     Throttle,
 )
 
@@ -32,8 +33,8 @@ class Gateway:
     def __init__(self) -> None:
         self.now = 0.0
         self.on_sleep: Callable[[], object] = lambda: None
-        self.queries = ShortQueries(lambda: self.now, self._sleep)
-        self.one, self.other = Throttle(self.queries), Throttle(self.queries)
+        self.active = ActiveTenants(lambda: self.now, self._sleep)
+        self.one, self.other = Throttle(self.active), Throttle(self.active)
 
     def _sleep(self, seconds: float) -> None:
         self.now += seconds
@@ -52,9 +53,16 @@ class Gateway:
         return self.now - before
 
 
+def fill(tenant: Throttle) -> None:
+    """Start the number of statements that a busy tenant has."""
+    for number in range(BUSY_STATEMENTS):
+        tenant.begin(number)
+
+
 @pytest.fixture
 def gateway() -> Gateway:
     made = Gateway()
+    fill(made.one)
     made.use(made.one, 0.9)
     return made
 
@@ -65,7 +73,7 @@ def test_busy_tenant_waits_for_the_end_of_a_short_query(gateway: Gateway) -> Non
     ends_at = gateway.now + 0.008
     gateway.on_sleep = lambda: gateway.now >= ends_at and gateway.other.end("query", 0)
     assert 0.008 <= gateway.pause_of(gateway.one) <= 0.008 + 3 * POLL
-    assert not gateway.queries.running
+    assert gateway.active.throttles == {gateway.one}
 
 
 def test_long_query_loses_its_priority(gateway: Gateway) -> None:
@@ -76,7 +84,7 @@ def test_long_query_loses_its_priority(gateway: Gateway) -> None:
     assert gateway.pause_of(gateway.one) == 0
 
 
-@pytest.mark.parametrize(("share", "pauses"), [(0.8 * BUSY_SHARE, False), (1.2 * BUSY_SHARE, True)])
+@pytest.mark.parametrize(("share", "pauses"), [(0.8 * BUSY_LOAD, False), (1.2 * BUSY_LOAD, True)])
 def test_only_a_busy_tenant_pauses(gateway: Gateway, share: float, pauses: bool) -> None:
     gateway.use(gateway.one, share)
     gateway.other.begin("query")
@@ -84,24 +92,22 @@ def test_only_a_busy_tenant_pauses(gateway: Gateway, share: float, pauses: bool)
 
 
 def test_tenant_is_no_longer_busy_after_a_rest(gateway: Gateway) -> None:
-    gateway.now += 2 * AVERAGE_SECONDS
+    gateway.now += 3 * AVERAGE_SECONDS
     gateway.other.begin("query")
     assert gateway.pause_of(gateway.one) == 0
 
 
-def test_busy_tenants_do_not_wait_for_each_other(gateway: Gateway) -> None:
-    gateway.other.end("work", AVERAGE_SECONDS)
-    gateway.one.begin("first")
-    gateway.other.begin("second")
-    assert gateway.pause_of(gateway.one) == gateway.pause_of(gateway.other) == 0
-
-
-def test_tenant_does_not_wait_for_itself() -> None:
-    gateway = Gateway()
-    gateway.one.begin("first")
-    gateway.one.begin("second")
-    gateway.one.end("second", AVERAGE_SECONDS)
+def test_few_statements_are_not_delayed(gateway: Gateway) -> None:
+    gateway.one.end(0, 0)
+    gateway.other.begin("query")
     assert gateway.pause_of(gateway.one) == 0
+
+
+def test_similar_tenants_do_not_wait_for_each_other(gateway: Gateway) -> None:
+    gateway.other.end("work", 0.7 * AVERAGE_SECONDS)
+    fill(gateway.one)
+    fill(gateway.other)
+    assert gateway.pause_of(gateway.one) == gateway.pause_of(gateway.other) == 0
 
 
 def test_constant_queries_of_others_leave_half_of_the_time(gateway: Gateway) -> None:
@@ -117,7 +123,8 @@ def test_constant_queries_of_others_leave_half_of_the_time(gateway: Gateway) -> 
 
 
 def test_statement_pauses_when_it_starts_and_when_it_resumes(gateway: Gateway) -> None:
-    lock = RunLock(LONG_SECONDS, gateway.queries)
+    lock = RunLock(LONG_SECONDS, gateway.active)
+    fill(lock.throttle)
     lock.throttle.end("work", AVERAGE_SECONDS)
     times = [gateway.now]
     gateway.other.begin("first")
@@ -139,13 +146,16 @@ def test_tenants_of_a_pipeline_see_the_queries_of_each_other(
         world.start()
         pipeline, pauses = world.app.pipeline, list[float]()
         busy, quiet = (pipeline._run_locks[TenantId(name)].throttle for name in ("acme", "other"))
-        monkeypatch.setattr(busy._queries, "clock", lambda: sum(pauses))
-        monkeypatch.setattr(busy._queries, "sleep", pauses.append)
-        monkeypatch.setattr(throttle, "BUSY_SHARE", 1e-9)  # Any use of the CPU is too much.
+        monkeypatch.setattr(busy._active, "clock", lambda: sum(pauses))
+        monkeypatch.setattr(busy._active, "sleep", pauses.append)
+        monkeypatch.setattr(throttle, "BUSY_LOAD", 1e-9)  # Any use of the CPU is too much.
+        fill(busy)
         quiet.begin("query")
         query = Query(sql="FROM flights", principal=Principal("ann", TenantId("acme"), ("admin",)))
         for has_paused in (False, True):
             with pipeline.run(query, lambda: False) as result:
                 assert sum(map(len, result.batches())) == 7
             assert bool(pauses) == has_paused
-        assert [*busy._queries.running] == ["query"]
+        assert len(busy._running) == BUSY_STATEMENTS
+        pipeline.tenants.discard(TenantId("acme"))
+        assert busy not in busy._active.throttles
