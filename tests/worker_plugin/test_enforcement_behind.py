@@ -15,12 +15,11 @@ from accel_dask.worker_plugin.enforcement.background_groups import (
 )
 from accel_dask.worker_plugin.enforcement.cgroups import CgroupV1Tree
 from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role
-from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
+from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT, LOAD_CORES
 from accel_dask.worker_plugin.enforcement.find_cgroups import weigh_agent
 from accel_dask.worker_plugin.enforcement.group_cpu import GroupCpu
 from accel_dask.worker_plugin.enforcement.pace import (
     DEFAULT_WEIGHT,
-    LOAD_CORES,
     LOW_WEIGHT,
     MIN_CORES,
     Pace,

@@ -67,6 +67,19 @@ def test_loaders_count_as_activity_but_incur_no_debt() -> None:
     assert accounts[NOISY].is_demoted
 
 
+@pytest.mark.parametrize("loader", [CALM, NOISY])
+def test_own_loaders_do_not_raise_the_entitlement(loader: TenantId) -> None:
+    """A gateway on the same host uses the other 0.7 cores."""
+    accounts: dict[TenantId, CpuAccount] = {}
+    used = {CALM: 0.2 * TICK, NOISY: 0.6 * TICK}
+    for _ in range(10):
+        accounts = settle(
+            accounts, EQUAL, used, {loader: 0.5 * TICK}, seconds=TICK, cores=1.3, is_contended=True
+        )
+    assert not accounts[CALM].is_demoted
+    assert accounts[NOISY].is_demoted == (loader == NOISY)
+
+
 def test_equally_busy_tenants_are_not_demoted() -> None:
     accounts = after(30, {CALM: 1.05, NOISY: 0.95})
     assert not any(account.is_demoted for account in accounts.values())

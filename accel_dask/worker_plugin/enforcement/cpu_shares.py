@@ -37,6 +37,10 @@ FULL_WEIGHT: Final = 200
 """The CPU weight of the tenant with the largest share. Unrelated processes on the host have a
 weight of 100.
 """
+LOAD_CORES: Final = 0.5
+"""The minimum CPU rate, in cores, of a load with an urgency of 0. The rate grows to one full core
+at an urgency of 1.
+"""
 DEMOTION: Final = 16
 """The factor by which a tenant's weight is reduced after it exceeds its CPU share."""
 STARVED: Final = 0.1
@@ -109,7 +113,9 @@ def settle(
     settled = {}
     for tenant, share in shares.items():
         sharing = {other: shares[other] for other in active} | {tenant: share}
-        entitled = entitlements(sharing, cores)[tenant]
+        # The minimum rate of a tenant's own loaders is not available to its queries.
+        reserved = min(loading.get(tenant, 0.0) / seconds, LOAD_CORES)
+        entitled = entitlements(sharing, max(cores - reserved, 0.0))[tenant]
         before = accounts.get(tenant, CpuAccount())
         taken = used.get(tenant, 0.0)
         debt = before.debt - max(0.0, entitled * seconds - taken)

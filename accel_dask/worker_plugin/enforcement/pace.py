@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
+from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT, LOAD_CORES
 
 LOW_WEIGHT: Final = FULL_WEIGHT // 10
 """The CPU weight of background work while queries have priority. This low weight is used only on
@@ -21,10 +21,6 @@ DEFAULT_WEIGHT: Final = FULL_WEIGHT // 2
 MIN_CORES: Final = 0.1
 """The minimum CPU rate, in cores, for non-urgent background work such as merges. The minimum
 ensures that this work still makes progress.
-"""
-LOAD_CORES: Final = 0.5
-"""The minimum CPU rate, in cores, of a load with an urgency of 0. The rate grows to one full core
-at an urgency of 1.
 """
 _MAX_LAG_SECONDS: Final = 1.0
 """The cap on `Pace.lag_seconds`, in either direction.
