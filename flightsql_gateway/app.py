@@ -198,7 +198,7 @@ class GatewayApp:
             self.routing,
             settings.token_seconds,
             tenants=tenants,
-            pause=self.pipeline.compile_locks.pause,
+            pause=lambda tenant: self.pipeline.throttle_of(tenant).pause_bulk_work(),
         )
         self._health = ProcessHealth(
             role="gateway",

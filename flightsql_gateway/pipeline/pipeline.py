@@ -25,6 +25,7 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.metastore.base import StateStore
+from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql.cache import CacheBudget, StatementCache
@@ -55,7 +56,7 @@ from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.run_lock import RunLock, Turn, unlocked
-from flightsql_gateway.pipeline.requests.throttle import ActiveTenants
+from flightsql_gateway.pipeline.requests.throttle import ActiveTenants, Throttle
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.lookup import NOT_CACHED, Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
@@ -115,8 +116,12 @@ class Pipeline:
         routing, tenants, budget = parts.routing, parts.tenants, parts.cache_budget
         self.routing: Final = routing
         self.tenants: Final = tenants
+        active = ActiveTenants()
+        self._run_locks = TenantLocal(
+            tenants, lambda _: RunLock(active=active), lambda lock: lock.throttle.close()
+        )
         self.compile_locks: Final = CompileLocks(
-            tenants, parts.compile_share, others_have_slots=parts.admission.others_have_slots
+            tenants, parts.compile_share, throttle_of=self.throttle_of
         )
         # The translator, `with_clock` and the planner each store an entry for every statement.
         compilations = CacheBudget(3 * budget.entries, budget.split(16, 15).bytes)
@@ -152,10 +157,6 @@ class Pipeline:
         self.step_rates: Final = UserRates(tenants, counts_steps=True)
         self.named_calls: Final = NamedQueries()
         self._descriptions = Descriptions(self.planner, self.results, self.advice, self.run)
-        active = ActiveTenants()
-        self._run_locks = TenantLocal(
-            tenants, lambda _: RunLock(active=active), lambda lock: lock.throttle.close()
-        )
         self._parts = parts
 
     def run(
@@ -275,25 +276,26 @@ class Pipeline:
             AccelError: If the statement is invalid or not supported.
         """
         query = request if isinstance(request, Query) else self.translate(request, is_cancelled)[0]
-        with self.recording_errors(query.principal, query.dialect, query.text):
-            query = self.authorize(query, is_cancelled)
-        try:
+        with self._turn(query.principal):
+            with self.recording_errors(query.principal, query.dialect, query.text):
+                query = self.authorize(query, is_cancelled)
             try:
-                yield query
-            except QueryError as error:
-                if query.is_protected and not error.is_public:
-                    self._check_without_data(query, is_cancelled)
+                try:
+                    yield query
+                except QueryError as error:
+                    if query.is_protected and not error.is_public:
+                        self._check_without_data(query, is_cancelled)
+                    raise
+            except AccelError as error:
+                if not error.query_id:
+                    QueryRecord(query, self._parts.observations).finish(error)
                 raise
-        except AccelError as error:
-            if not error.query_id:
-                QueryRecord(query, self._parts.observations).finish(error)
-            raise
 
     def describe(
         self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]
     ) -> Description:
         """Return the schema of a statement's result; see `Descriptions.describe`."""
-        with self._turn(request.principal), self.prepared(request, is_cancelled) as query:
+        with self.prepared(request, is_cancelled) as query:
             return self._descriptions.describe(query, is_cancelled)
 
     def issue_ticket(self, request: Request[Any]) -> tuple[QueryPlan, bytes]:
@@ -308,7 +310,8 @@ class Pipeline:
             record = QueryRecord(query, self._parts.observations)
         try:
             self.user_rates.admit(query.principal, self.routing.current())
-            plan = self.planner.plan(query, record)
+            with self._turn(query.principal):
+                plan = self.planner.plan(query, record)
             key, seconds = self.routing.ticket_key(), plan.limits.deadline_ms / 1000
             signed = ticket_of(
                 plan,
@@ -350,6 +353,10 @@ class Pipeline:
             self.record_error(principal, dialect, text, error)
             raise
 
+    def throttle_of(self, tenant: TenantId) -> Throttle:
+        """Return the throttle that pauses the work of `tenant` for other tenants' queries."""
+        return self._run_locks[tenant].throttle
+
     def _turn(self, principal: Principal) -> Turn:
         return Turn(self._run_locks[principal.tenant], principal.user)
 
@@ -366,7 +373,8 @@ class Pipeline:
             record.finish(error)
             raise
         watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
-        return RunningQuery(query, table, record, self.monitor, watched, self.compile_locks)
+        throttle = self.throttle_of(query.principal.tenant)
+        return RunningQuery(query, table, record, self.monitor, watched, throttle)
 
     def _analyze(
         self, query: Query, is_cancelled: Callable[[], bool], kept_slot: KeptSlot | None

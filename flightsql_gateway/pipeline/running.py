@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import partial
 from typing import Final, NamedTuple
 
 from accel_dask.model.ids import TenantId
@@ -17,9 +16,9 @@ from flightsql_gateway.pipeline.admission.slots import Slot
 from flightsql_gateway.pipeline.local_stream import UnchangedStream
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, ClientLimit
-from flightsql_gateway.pipeline.requests.compile_locks import CompileLocks
 from flightsql_gateway.pipeline.requests.limits import limit_origin, lowered
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.throttle import Throttle
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.lookup import Bypass, Lookup
 from flightsql_gateway.pipeline.result_cache.streams import ReadAheadStream
@@ -55,9 +54,9 @@ class RunningQuery:
         record: QueryRecord,
         monitor: CancelMonitor,
         is_cancelled: Callable[[], bool],
-        compile_locks: CompileLocks,
+        throttle: Throttle,
     ) -> None:
-        self._compile_locks = compile_locks
+        self._throttle = throttle
         self._outer_query = logged_query.get()
         self.query = query
         self.table: Final = table
@@ -158,13 +157,8 @@ class RunningQuery:
         self.record.stream = stream
         if self.query.verify is not None:
             self.query.verify(stream.plan.routes)
-        return QueryResult(
-            stream,
-            self.scope,
-            self.slot,
-            self.record,
-            partial(self._compile_locks.pause, self.query.principal.tenant),
-        )
+        pause = self._throttle.pause_bulk_work
+        return QueryResult(stream, self.scope, self.slot, self.record, pause)
 
     def unchanged(self, plan: QueryPlan) -> QueryResult:
         """Return an empty result, because the client already has the current rows.

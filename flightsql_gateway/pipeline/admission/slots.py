@@ -418,11 +418,6 @@ class AdmissionController:
         line = self._queue.lines.get(tenant)
         return line.slots.demand_of(user) if line is not None else 0
 
-    def others_have_slots(self, tenant: TenantId) -> bool:
-        """Return whether any other tenant is running a query. This method takes no lock."""
-        line = self._queue.lines.get(tenant)
-        return self._queue.running > (line.running if line is not None else 0)
-
     def shed(self) -> dict[tuple[TenantId, ShedReason], int]:
         """Return the number of rejected queries since startup, by tenant and reason."""
         with self._lock:

@@ -8,9 +8,8 @@ among themselves, so that a user does not wait for all the statements of another
 
 Compiling a large statement takes hundreds of milliseconds. Meanwhile, other tenants' queries wait
 for the GIL and for the garbage collector. While other tenants are active, a tenant may therefore
-spend only a fixed fraction of the time (its *share*) on large statements. Bulk work also pauses
-while short queries of other tenants are running. Bulk work means compiling a large statement or
-sending a large batch of rows.
+spend only a fixed fraction of the time (its *share*) on large statements. Such a compilation also
+pauses for the short queries of other tenants; see `Throttle.pause_bulk_work`.
 """
 
 from __future__ import annotations
@@ -21,7 +20,6 @@ import weakref
 from collections.abc import Callable, Hashable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from accel_dask.errors import QueryCancelled, ResourceExhausted, TextLimit
@@ -29,7 +27,7 @@ from accel_dask.model.fair_slots import NO_USER
 from accel_dask.model.ids import TenantId
 from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS
 from flightsql_gateway.pipeline.requests.run_lock import unlocked
-from flightsql_gateway.pipeline.requests.throttle import SHORT_QUERY_SECONDS
+from flightsql_gateway.pipeline.requests.throttle import ActiveTenants, Throttle
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_CPU_SECONDS: Final = 5.0
@@ -48,9 +46,6 @@ BURST_SECONDS: Final = 0.5
 """The CPU time by which a tenant can exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after it sends a statement."""
-_PAUSE_POLL_SECONDS: Final = 0.004
-_ARRIVAL_SECONDS: Final = 0.003
-"""A new statement counts as running for this long, even before it has a slot."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
 _QUEUE_POLL_SECONDS: Final = 0.25
@@ -98,15 +93,14 @@ class CompileLocks:
         tenants: TenantStates | None = None,
         share: float = 0.02,
         clock: Callable[[], float] = time.monotonic,
-        others_have_slots: Callable[[TenantId], bool] = lambda _: False,
+        throttle_of: Callable[[TenantId], Throttle] = lambda _: Throttle(ActiveTenants()),
     ) -> None:
         """Create the compile locks of one gateway.
 
         `share` is a number between 0 and 1. Each tenant can spend this fraction of the time on
-        large statements. `others_have_slots` reports whether any tenant except the given one is
-        running a query.
+        large statements.
         """
-        self._others_have_slots = others_have_slots
+        self.throttle_of: Final = throttle_of
         self._accounts = TenantLocal(tenants, lambda _: _Account())
         self._user_locks = weakref.WeakValueDictionary[Hashable, threading.Lock]()
         self._guard = threading.Lock()
@@ -140,7 +134,7 @@ class CompileLocks:
             return self._user_locks.setdefault((tenant, user, may_throttle), threading.Lock())
 
     def mark_active(self, tenant: TenantId) -> None:
-        """Record that `tenant` has sent a statement. This pauses the bulk work of other tenants."""
+        """Record that `tenant` has sent a statement, which limits the others to their share."""
         if self._latest[0] != tenant:
             self._previous = self._latest
         self._latest = tenant, self._clock()
@@ -163,25 +157,9 @@ class CompileLocks:
             account = self._accounts[tenant]
             account.paid_at = max(account.paid_at, self._clock()) + cpu_seconds / self._share
 
-    def pause(self, tenant: TenantId) -> float:
-        """Wait while another tenant is running a short query, and return the seconds waited.
-
-        The wait lasts at most `SHORT_QUERY_SECONDS`. Otherwise, the caller could wait forever on a
-        busy gateway.
-        """
-        waited = 0.0
-        while waited < SHORT_QUERY_SECONDS and self._others_run_short_queries(tenant):
-            time.sleep(_PAUSE_POLL_SECONDS)
-            waited += _PAUSE_POLL_SECONDS
-        return waited
-
-    def _others_run_short_queries(self, tenant: TenantId) -> bool:
-        recently = SHORT_QUERY_SECONDS if self._others_have_slots(tenant) else _ARRIVAL_SECONDS
-        return self.others_are_active(tenant, recently)
-
-    def others_are_active(self, tenant: TenantId, seconds: float = ACTIVE_SECONDS) -> bool:
-        """Return whether another tenant has sent a statement within the last `seconds`."""
-        since = self._clock() - seconds
+    def others_are_active(self, tenant: TenantId) -> bool:
+        """Return whether another tenant has sent a statement within the last `ACTIVE_SECONDS`."""
+        since = self._clock() - ACTIVE_SECONDS
         return any(other != tenant and at > since for other, at in (self._latest, self._previous))
 
 
@@ -226,7 +204,7 @@ class CompileLock:
                 stack.callback(self._charge)
                 if self._large is not None:
                     self._large.has_started = True
-                    pause = partial(self._locks.pause, self._tenant)
+                    pause = self._locks.throttle_of(self._tenant).pause_bulk_work
                     stack.enter_context(LONG_COMPILATIONS.at_low_priority(pause))
             self._held += (stack.pop_all(),)
         _this_thread.depth = getattr(_this_thread, "depth", 0) + 1

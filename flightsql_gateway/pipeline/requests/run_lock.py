@@ -53,10 +53,15 @@ class RunLock:
             (queue.appendleft if is_resuming else queue.append)(turn)
             self.waiting += 1
             seconds = self.waiting * self._slice_seconds
-        if not wakeup.acquire(timeout=seconds):
-            with self._guard:
-                if wakeup.locked():  # `release` has not chosen this thread in the meantime.
-                    self._grant(turn)
+        while seconds > 0:
+            paused = self.throttle.paused_seconds
+            if wakeup.acquire(timeout=seconds):
+                return
+            # Pauses do not count, or the waiting threads would all run as soon as a pause ends.
+            seconds = self.throttle.paused_seconds - paused
+        with self._guard:
+            if wakeup.locked():  # `release` has not chosen this thread in the meantime.
+                self._grant(turn)
 
     def release(self, turn: Turn) -> None:
         """Pass the lock to the next thread, unless another thread has taken it over."""
@@ -79,7 +84,7 @@ class RunLock:
 class Turn:
     """A context manager that holds a run lock for `user`. It does nothing inside another one."""
 
-    __slots__ = ("_cpu_at_start", "lock", "user", "wakeup")
+    __slots__ = ("_charged_cpu", "lock", "user", "wakeup")
     wakeup: threading.Lock
     """While the thread waits, it blocks on this lock."""
 
@@ -89,17 +94,30 @@ class Turn:
 
     def __enter__(self) -> None:
         if _this_thread.turn is None:
-            self._cpu_at_start = time.thread_time()
+            self._charged_cpu = time.thread_time()
             self.lock.throttle.begin(self)
-            self.lock.acquire(self)
-            _this_thread.turn = self
-            self.lock.throttle.pause()
+            self._acquire(is_resuming=False)
 
     def __exit__(self, *_: object) -> None:
         if _this_thread.turn is self:
             _this_thread.turn = None
             self.lock.release(self)
-            self.lock.throttle.end(self, time.thread_time() - self._cpu_at_start)
+            self._charge()
+            self.lock.throttle.end(self)
+
+    def resume(self) -> None:
+        """Acquire the lock again after a wait or a compilation."""
+        self._charge()
+        self._acquire(is_resuming=True)
+
+    def _acquire(self, *, is_resuming: bool) -> None:
+        self.lock.acquire(self, is_resuming=is_resuming)
+        _this_thread.turn = self
+        self.lock.throttle.pause()
+
+    def _charge(self) -> None:
+        before, self._charged_cpu = self._charged_cpu, time.thread_time()
+        self.lock.throttle.charge(self._charged_cpu - before)
 
 
 class unlocked:  # noqa: N801 - named like the context managers of contextlib
@@ -114,10 +132,8 @@ class unlocked:  # noqa: N801 - named like the context managers of contextlib
             turn.lock.release(turn)
 
     def __exit__(self, *_: object) -> None:
-        if (turn := self._turn) is not None:
-            turn.lock.acquire(turn, is_resuming=True)
-            _this_thread.turn = turn
-            turn.lock.throttle.pause()
+        if self._turn is not None:
+            self._turn.resume()
 
 
 class _ThisThread(threading.local):

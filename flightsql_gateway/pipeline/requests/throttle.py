@@ -4,6 +4,9 @@ A gateway has one GIL. A query needs it about a dozen times, so a tenant that us
 every query of the others, even if only one of its threads runs at a time. Such a tenant is *busy*.
 Its statements wait at their next step until the short queries of less active tenants have ended.
 
+*Bulk work* waits for the short queries of all other tenants, even if its tenant is not busy. Bulk
+work means compiling a large statement, sending a large batch of rows, or a burst of logins.
+
 Nothing here takes a lock. A lost update only lowers an average, or omits a pause.
 """
 
@@ -28,6 +31,8 @@ AVERAGE_SECONDS: Final = 0.25
 """The window of the averages. It is short, because other tenants are unprotected until then."""
 _POLL_SECONDS: Final = 0.001
 """Also how long a statement keeps its priority between two steps, and while its result is sent."""
+_BULK_POLL_SECONDS: Final = 0.004
+"""Many threads of a tenant can wait to do bulk work, and each of their checks takes the GIL."""
 
 
 class _Share:
@@ -42,7 +47,7 @@ class _Share:
         return self._value * math.exp(min(self._at - now, 0) / AVERAGE_SECONDS)
 
     def add(self, seconds: float, now: float) -> None:
-        self._at, self._value = now, self.at(now) + seconds / AVERAGE_SECONDS
+        self._at, self._value = now, min(self.at(now) + seconds / AVERAGE_SECONDS, 1.0)
 
 
 class ActiveTenants:
@@ -65,6 +70,8 @@ class Throttle:
         self._active = active
         self._load, self._paused = _Share(), _Share()
         self._paused_until = 0.0
+        self.paused_seconds = 0.0
+        """The total time during which at least one of the tenant's threads has paused."""
         self._running: dict[Hashable, float] = {}
         """The time at which each running statement stops being short."""
         self._priority_until = 0.0
@@ -75,29 +82,41 @@ class Throttle:
         self._running[statement] = self._active.clock() + SHORT_QUERY_SECONDS
         self._active.throttles.add(self)
 
-    def end(self, statement: Hashable, cpu_seconds: float) -> None:
-        """Record that the step has ended, and has used `cpu_seconds` in the gateway."""
-        self._load.add(cpu_seconds, now := self._active.clock())
-        if now < self._running.pop(statement, 0.0):
+    def end(self, statement: Hashable) -> None:
+        """Record that the step has ended."""
+        if (now := self._active.clock()) < self._running.pop(statement, 0.0):
             self._priority_until = now + _POLL_SECONDS
+
+    def charge(self, cpu_seconds: float) -> None:
+        """Add CPU time that the tenant has just used in the gateway to its load."""
+        self._load.add(cpu_seconds, self._active.clock())
 
     def pause(self) -> None:
         """Wait for at most `SHORT_QUERY_SECONDS` if the tenant is busy and others have priority."""
         if len(self._running) < BUSY_STATEMENTS:
             return
+        if (load := self._load.at(self._active.clock())) > BUSY_LOAD:
+            self._wait(load, _POLL_SECONDS)
+
+    def pause_bulk_work(self) -> float:
+        """Wait as a tenant with an unlimited load would, and return the seconds waited."""
+        return self._wait(math.inf, _BULK_POLL_SECONDS)
+
+    def _wait(self, load: float, poll_seconds: float) -> float:
         active = self._active
         started = now = active.clock()
-        while now - started < SHORT_QUERY_SECONDS and self._must_pause(now):
-            active.sleep(_POLL_SECONDS)
+        while (
+            now - started < SHORT_QUERY_SECONDS
+            and self._paused.at(now) < MAX_PAUSED_SHARE
+            and any(one.has_priority_over(load, now) for one in active.throttles - {self})
+        ):
+            active.sleep(poll_seconds)
             before, now = now, active.clock()
             # Several threads can pause at once, but their time counts only once.
-            self._paused.add(max(now - max(before, self._paused_until), 0), now)
-            self._paused_until = now
-
-    def _must_pause(self, now: float) -> bool:
-        if (load := self._load.at(now)) <= BUSY_LOAD or self._paused.at(now) >= MAX_PAUSED_SHARE:
-            return False
-        return any(one.has_priority_over(load, now) for one in self._active.throttles - {self})
+            seconds, self._paused_until = max(now - max(before, self._paused_until), 0), now
+            self._paused.add(seconds, now)
+            self.paused_seconds += seconds
+        return now - started
 
     def has_priority_over(self, load: float, now: float) -> bool:
         """Return whether a tenant with `load` must wait for a short query of this tenant."""

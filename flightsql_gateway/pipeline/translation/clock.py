@@ -217,8 +217,8 @@ class _Compiler(NamedTuple):
                 return known
             if not statement.satisfies(_may_change, tenant, quota):
                 return self._cached(statement, _UNCHANGED)
-        parsed = statement.parsed(tenant, quota)
-        return self._cached(statement, self._from_tree(parsed, statement.fingerprint.literals))
+            parsed = statement.parsed(tenant, quota)
+            return self._cached(statement, self._from_tree(parsed, statement.fingerprint.literals))
 
     def _from_tree(self, parsed: ParsedQuery, values: Values) -> _Compiled:
         query, tables = self.query, tuple(folded(one.table) for one in parsed.tables)

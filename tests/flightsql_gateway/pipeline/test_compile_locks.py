@@ -30,8 +30,10 @@ from accel_dask.model.principal import Principal
 from flightsql_gateway.pipeline.requests import compile_locks, interpreter
 from flightsql_gateway.pipeline.requests.compile_locks import Compilation, CompileLocks
 from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request
-from flightsql_gateway.pipeline.requests.throttle import SHORT_QUERY_SECONDS
+from flightsql_gateway.pipeline.requests.throttle import Throttle
+from flightsql_gateway.pipeline.translation import clock
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 
 ACME, OTHER = TenantId("acme"), TenantId("other")
@@ -243,18 +245,19 @@ def test_every_wait_for_the_lock_ends_with_the_query(
         assert not any(load.in_use for load in pipeline.admission.loads())
 
 
-def test_bulk_work_pauses_only_for_recent_queries_of_other_tenants() -> None:
-    now, have_slots = 100.0, True
-    gateway = CompileLocks(clock=lambda: now, others_have_slots=lambda _: have_slots)
-    gateway.of(ACME, lambda: False)
-    assert gateway.pause(ACME) == 0
-    gateway.of(OTHER, lambda: False)
-    now += SHORT_QUERY_SECONDS / 2
-    assert SHORT_QUERY_SECONDS <= gateway.pause(ACME) < 2 * SHORT_QUERY_SECONDS
-    have_slots = False
-    assert gateway.pause(ACME) == 0, "the other tenant's query has finished"
-    now, have_slots = now + SHORT_QUERY_SECONDS, True
-    assert gateway.pause(ACME) == 0, "the other tenant's query is a long one"
+def test_clock_is_compiled_under_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    depths, compile_clock = list[int](), clock.clock_template
+
+    def record_depth(*arguments: Any, **options: Any) -> object:
+        depths.append(getattr(compile_locks._this_thread, "depth", 0))
+        return compile_clock(*arguments, **options)
+
+    monkeypatch.setattr(clock, "clock_template", record_depth)
+    with shared_gateway() as world:
+        query = Query(sql="SELECT now() FROM flights", principal=Principal("ann", ACME, ("admin",)))
+        world.app.pipeline.authorize(query, lambda: False)
+    assert depths
+    assert all(depths)
 
 
 def timer_slack() -> int:
@@ -269,7 +272,7 @@ def test_compilation_is_paused_for_a_limited_total_time(monkeypatch: pytest.Monk
     gateway, pauses = CompileLocks(), list[float]()
     monkeypatch.setattr(interpreter, "_idle_time", lambda: sum(pauses))
     quarter, usual = interpreter.MAX_PAUSE_SECONDS / 4, timer_slack()
-    monkeypatch.setattr(gateway, "pause", lambda _: pauses.append(quarter))
+    monkeypatch.setattr(Throttle, "pause_bulk_work", lambda _: pauses.append(quarter))
     # No other tenant is active yet, but one could arrive during the compilation.
     with gateway.of(ACME, lambda: False, compile_locks.LARGE_STATEMENT):
         allocate()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 from gateway_world import World, flights
@@ -11,9 +13,9 @@ from waiting import LONG_SECONDS
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from flightsql_gateway.pipeline.requests import throttle
+from flightsql_gateway.pipeline.requests import run_lock, throttle
 from flightsql_gateway.pipeline.requests.query import Query
-from flightsql_gateway.pipeline.requests.run_lock import RunLock, Turn, unlocked
+from flightsql_gateway.pipeline.requests.run_lock import SLICE_SECONDS, RunLock, Turn, unlocked
 from flightsql_gateway.pipeline.requests.throttle import (
     AVERAGE_SECONDS,
     BUSY_LOAD,
@@ -24,7 +26,7 @@ from flightsql_gateway.pipeline.requests.throttle import (
     Throttle,
 )
 
-POLL = 0.0011
+POLL, BULK_POLL = 0.0011, 0.0041
 
 
 class Gateway:
@@ -43,8 +45,7 @@ class Gateway:
     def use(self, tenant: Throttle, share: float) -> None:
         """Let `tenant` use `share` of a core for two seconds."""
         for _ in range(200):
-            tenant.begin("work")
-            tenant.end("work", share * 0.01)
+            tenant.charge(share * 0.01)
             self.now += 0.01
 
     def pause_of(self, tenant: Throttle) -> float:
@@ -71,7 +72,7 @@ def test_busy_tenant_waits_for_the_end_of_a_short_query(gateway: Gateway) -> Non
     assert gateway.pause_of(gateway.one) == 0
     gateway.other.begin("query")
     ends_at = gateway.now + 0.008
-    gateway.on_sleep = lambda: gateway.now >= ends_at and gateway.other.end("query", 0)
+    gateway.on_sleep = lambda: gateway.now >= ends_at and gateway.other.end("query")
     assert 0.008 <= gateway.pause_of(gateway.one) <= 0.008 + 3 * POLL
     assert gateway.active.throttles == {gateway.one}
 
@@ -80,7 +81,7 @@ def test_long_query_loses_its_priority(gateway: Gateway) -> None:
     gateway.other.begin("query")
     assert gateway.pause_of(gateway.one) == pytest.approx(SHORT_QUERY_SECONDS, abs=POLL)
     assert gateway.pause_of(gateway.one) == 0
-    gateway.other.end("query", 0)
+    gateway.other.end("query")
     assert gateway.pause_of(gateway.one) == 0
 
 
@@ -98,34 +99,93 @@ def test_tenant_is_no_longer_busy_after_a_rest(gateway: Gateway) -> None:
 
 
 def test_few_statements_are_not_delayed(gateway: Gateway) -> None:
-    gateway.one.end(0, 0)
+    gateway.one.end(0)
     gateway.other.begin("query")
     assert gateway.pause_of(gateway.one) == 0
 
 
 def test_similar_tenants_do_not_wait_for_each_other(gateway: Gateway) -> None:
-    gateway.other.end("work", 0.7 * AVERAGE_SECONDS)
+    gateway.other.charge(0.7 * AVERAGE_SECONDS)
     fill(gateway.one)
     fill(gateway.other)
     assert gateway.pause_of(gateway.one) == gateway.pause_of(gateway.other) == 0
 
 
-def test_constant_queries_of_others_leave_half_of_the_time(gateway: Gateway) -> None:
+@pytest.mark.parametrize("pause", [Throttle.pause, Throttle.pause_bulk_work])
+def test_constant_queries_of_others_leave_half_of_the_time(
+    gateway: Gateway, pause: Callable[[Throttle], object]
+) -> None:
     gateway.on_sleep = lambda: gateway.other.begin("query")
     pauses, started = list[float](), gateway.now
-    while gateway.now < started + 20:
+    while (before := gateway.now) < started + 20:
         gateway.on_sleep()
-        pauses.append(gateway.pause_of(gateway.one))
+        pause(gateway.one)
+        pauses.append(gateway.now - before)
         gateway.now += 0.002
-        gateway.one.end("work", 0.002)
-    assert max(pauses) <= SHORT_QUERY_SECONDS + POLL
+        gateway.one.charge(0.002)
+    assert max(pauses) <= SHORT_QUERY_SECONDS + BULK_POLL
     assert sum(pauses) / 20 == pytest.approx(MAX_PAUSED_SHARE, abs=0.02)
+
+
+def test_bulk_work_of_an_idle_tenant_waits_for_a_busy_one(gateway: Gateway) -> None:
+    gateway.other.begin("own query")
+    assert gateway.other.pause_bulk_work() == 0, "the queries of the busy tenant are long ones"
+    gateway.one.begin("query")
+    assert gateway.other.pause_bulk_work() == pytest.approx(SHORT_QUERY_SECONDS, abs=BULK_POLL)
+    gateway.other.begin("own query")
+    assert gateway.other.pause_bulk_work() == 0
+
+
+def test_long_compilation_is_charged_when_it_ends_and_only_briefly(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock = RunLock(LONG_SECONDS, gateway.active)
+    monkeypatch.setattr(time, "thread_time", lambda: gateway.now)
+    fill(lock.throttle)
+    with Turn(lock, "ann"):
+        with unlocked():
+            gateway.now += 3
+            gateway.other.begin("query")
+        assert lock.throttle.paused_seconds > 0
+    gateway.now += 2 * AVERAGE_SECONDS
+    gateway.other.begin("query")
+    assert gateway.pause_of(lock.throttle) == 0
+
+
+def test_lock_is_not_taken_over_while_its_holder_pauses(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock, timeouts = RunLock(active=gateway.active), list[float]()
+
+    class Wakeup:
+        """Times out at once. The holder pauses during the first two waits."""
+
+        def acquire(self, timeout: float = 0) -> bool:
+            if timeout:
+                timeouts.append(timeout)
+            if timeout and len(timeouts) <= 2:
+                gateway.other.begin("query")
+                lock.throttle.pause()
+            return False
+
+        def locked(self) -> bool:
+            return True
+
+        def release(self) -> None:
+            pass
+
+    with Turn(lock, "ann"):
+        fill(lock.throttle)
+        lock.throttle.charge(AVERAGE_SECONDS)
+        monkeypatch.setattr(run_lock, "threading", SimpleNamespace(Lock=Wakeup))
+        lock.acquire(Turn(lock, "bob"))
+    assert sum(timeouts) == pytest.approx(SLICE_SECONDS + 2 * SHORT_QUERY_SECONDS, abs=2 * POLL)
 
 
 def test_statement_pauses_when_it_starts_and_when_it_resumes(gateway: Gateway) -> None:
     lock = RunLock(LONG_SECONDS, gateway.active)
     fill(lock.throttle)
-    lock.throttle.end("work", AVERAGE_SECONDS)
+    lock.throttle.charge(AVERAGE_SECONDS)
     times = [gateway.now]
     gateway.other.begin("first")
     with Turn(lock, "ann"):
@@ -136,7 +196,9 @@ def test_statement_pauses_when_it_starts_and_when_it_resumes(gateway: Gateway) -
     assert times[0] < times[1] < times[2]
 
 
+@pytest.mark.parametrize("only_plans", [False, True])
 def test_tenants_of_a_pipeline_see_the_queries_of_each_other(
+    only_plans: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with closing(World()) as world:
@@ -145,17 +207,21 @@ def test_tenants_of_a_pipeline_see_the_queries_of_each_other(
             world.serve(name, {"flights": (1, [flights(rows=7)])})
         world.start()
         pipeline, pauses = world.app.pipeline, list[float]()
-        busy, quiet = (pipeline._run_locks[TenantId(name)].throttle for name in ("acme", "other"))
+        busy, quiet = (pipeline.throttle_of(TenantId(name)) for name in ("acme", "other"))
         monkeypatch.setattr(busy._active, "clock", lambda: sum(pauses))
         monkeypatch.setattr(busy._active, "sleep", pauses.append)
         monkeypatch.setattr(throttle, "BUSY_LOAD", 1e-9)  # Any use of the CPU is too much.
         fill(busy)
         quiet.begin("query")
-        query = Query(sql="FROM flights", principal=Principal("ann", TenantId("acme"), ("admin",)))
-        for has_paused in (False, True):
+        ann = Principal("ann", TenantId("acme"), ("admin",))
+        query = Query(sql="FROM flights", principal=ann)
+        if only_plans:
+            with pipeline.prepared(query, lambda: False):
+                pipeline.planner.plan(query, None)
+        else:
             with pipeline.run(query, lambda: False) as result:
                 assert sum(map(len, result.batches())) == 7
-            assert bool(pauses) == has_paused
+        assert pauses
         assert len(busy._running) == BUSY_STATEMENTS
         pipeline.tenants.discard(TenantId("acme"))
         assert busy not in busy._active.throttles
