@@ -91,6 +91,7 @@ _TEMPLATES: Final[dict[type, str]] = {
     exp.Order: "ORDER BY {expressions}",
     exp.Paren: "{this}",
     exp.PropertyEQ: "{this} := {expression}",
+    exp.Qualify: "QUALIFY {this}",
     exp.RegexpFullMatch: "regexp_full_match({this}, {expression})",
     exp.RegexpLike: "regexp_matches({this}, {expression})",
     exp.Slice: "{this}:{expression}",
@@ -107,7 +108,7 @@ _FLAGS: Final = frozenset(["negate", "requires_string", "safe", "source_offset",
 """The arguments of nodes that need no field in a template."""
 _NOT_CALLS: Final = frozenset(["cast", "date", "exists", "extract", "try_cast"])
 """The keywords that have the syntax of a call, but another notation."""
-_CLAUSES: Final = ("where", "group", "having", "order", "limit", "offset")
+_CLAUSES: Final = ("where", "group", "having", "qualify", "order", "limit", "offset")
 _SHOWN_TYPES: Final = {
     "char": "VARCHAR",
     "character": "VARCHAR",
@@ -179,6 +180,8 @@ class _Printer:
         if called(node) and called(node) not in _NOT_CALLS:
             return self._call(node)
         match node:
+            case exp.Var(parent=exp.Ordered()) if node.name.upper() == "ALL":
+                return "COLUMNS(*)"
             case exp.Identifier():
                 return _quoted_if_needed(node.name.upper() if self._column_name else node.name)
             case exp.Column() if self._column_name:
@@ -226,6 +229,8 @@ class _Printer:
                 direction = {None: [], False: ["ASC"], True: ["DESC"]}[node.args.get("desc")]
                 nulls = [word.upper() for word in node.meta_get(SPELLING, ())]
                 return " ".join([self.name(node.this), *direction, *nulls])
+            case exp.Group() if node.args.get("all") or node.expressions == [exp.Star()]:
+                return "GROUP BY ALL"
             case exp.Select():
                 return self._select(node)
             case _:

@@ -109,6 +109,18 @@ def test_table_name_shadows_alias_except_in_order_by(worlds: list[SpreadWorld], 
     check(worlds, sql)
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select (select max(x) from hops group by all) from airlines",
+        "select (select x from hops order by all desc limit 1) from airlines",
+    ],
+)
+def test_unaliased_subquery_keeps_its_name(worlds: list[SpreadWorld], sql: str) -> None:
+    for world in worlds:
+        assert world.answer(sql) == world.expected(sql)
+
+
 ORDERED = """
 select x, leg as x from hops order by x, 1 limit 5
 select x, leg as x from hops group by all order by x, 1 limit 7

@@ -146,7 +146,7 @@ def test_struct_of_group_keys_is_still_aggregated_on_each_executor(
     assert "GROUP BY" in plan.fragments[0].inputs[0].parts[0].sql
 
 
-UNKNOWN = "(select max(id) from t order by all)"
+UNKNOWN = "(select max(id) from t except select -1)"
 
 
 @pytest.mark.parametrize(

@@ -130,6 +130,10 @@ strftime(Current_Date, '%Y-%m') || date_diff('Day', t, t)
 (select text[1] from (select 'a' as text))
 (select all x, from f)
 (select max(extract("month" from t)) from f group by ())
+(select max(x) from f group by all)
+(select x from f group by all having count(*) > 1 order by all desc nulls first limit 1)
+(select x from f qualify rank() over (order by x) = 1 order by x limit 1)
+(select x from f group by *)
 (select upper(hex(_1)) from (select 1 as _1))
 """
 
@@ -228,7 +232,6 @@ def test_derived_name_of_a_window_call_matches_duckdb(
         "(with a as (select 1) select * from a)",
         "(select x from f union select 1)",
         "(select x from f natural join g)",
-        "(select x from f order by all)",
         "array(select 1)",
         "(select 1 join f on x)",
         "l[1:-:2]",
