@@ -207,6 +207,19 @@ STATEMENTS = [
     "SELECT (SELECT max(email || c.name) FROM t) AS m FROM customers c",
     "SELECT TRY(date_trunc(email, day)) AS d FROM t",
 ]
+UNGROUPED = [
+    "SELECT email, kind, count(*) FROM t",
+    "SELECT email, count(*) FROM t GROUP BY id, s",
+    "SELECT email, count(*) FROM t GROUP BY upper(email)",
+    "SELECT 'a' AS k, kind, count(*) FROM t GROUP BY 1",
+    "SELECT email FROM t ORDER BY count(*)",
+    "SELECT email, sum(count(*)) OVER () FROM t",
+    "SELECT DISTINCT ON (email) count(*) FROM t",
+    "SELECT count(*) FROM t HAVING email IS NULL",
+    "SELECT region, count(*) FROM t GROUP BY ALL ORDER BY upper(email)",
+    "SELECT 1 FROM t GROUP BY () QUALIFY rank() OVER (ORDER BY email) = 1",
+]
+"""Statements that DuckDB rejects, but would accept with a constant in place of a column."""
 ANN = Principal("ann", ACME, claims=(("customer", ("1",)), ("regions", ("EU", "x'y"))))
 
 
@@ -278,11 +291,12 @@ def test_statements_see_exactly_the_visible_data(
     renamed = Schema(ACME)
     renamed.names.update(t="t", customers="customers")
     renamed.relations.update(t=schema.relations[table], customers=schema.relations["customers"])
-    for statement in STATEMENTS:
+    for statement in (*STATEMENTS, *UNGROUPED):
         sql, expected = rewritten(statement, renamed), outcome(database, statement)
         parse_definition(sql, ACME)
         assert outcome(database, sql) == expected, (statement, sql)
-        assert name != "policy" or isinstance(expected, tuple) or "emails " in statement, statement
+        is_invalid = "emails " in statement or statement in UNGROUPED
+        assert name != "policy" or isinstance(expected, tuple) != is_invalid, statement
 
 
 def test_hidden_column_is_rejected_like_a_column_that_does_not_exist() -> None:

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 from itertools import zip_longest
+from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.sql.bind.scopes import SelectScope
-from accel_dask.sql.calls import calls_and_columns
-from accel_dask.sql.nodes import bare, unparenthesized
+from accel_dask.sql.calls import calls_and_columns, calls_in
+from accel_dask.sql.nodes import bare, clauses_of, own_nodes, unparenthesized
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import called
 
 Identity = tuple[Hashable, ...]
+_KEY_LISTS: Final = (exp.Group, exp.Cube, exp.Rollup, exp.GroupingSets, exp.Tuple)
 
 
 def identity(node: exp.Expr, scope: SelectScope | None) -> Identity:
@@ -58,6 +60,29 @@ def may_add_keys(scope: SelectScope, *, trusts_keys: bool = True) -> bool:
 
     keys = {id(node) for node in having.walk() if known and is_key(node)}
     return any(map(scope.resolve, calls_and_columns(having, keys)))
+
+
+def has_ungrouped_column(scope: SelectScope) -> bool:
+    """Return whether a SELECT aggregates, and has a column in neither an aggregate nor a key.
+
+    Subqueries and doubtful names are not examined.
+    """
+    select, group = scope.select, scope.select.args.get("group")
+    parts = clauses_of(select, "expressions", "distinct", "having", "windows", "qualify", "order")
+    if not clauses_of(select, "group", "having") and not any(map(calls_in, parts)):
+        return False
+    keys = [one for one in group.walk() if isinstance(one.parent, _KEY_LISTS)] if group else []
+    names = {folded(unparenthesized(key).name) for key in keys}
+    is_by_all = group is not None and group.args.get("all")
+    for position, item in enumerate(select.expressions, 1):
+        if is_by_all or str(position) in names or (item.alias and folded(item.alias) in names):
+            keys.append(bare(item))
+    kinds, known = {type(unparenthesized(key)) for key in keys}, {identity(k, scope) for k in keys}
+    nodes = (node for part in parts for node in own_nodes(part) if type(node) in kinds)
+    grouped = {id(node) for node in nodes if identity(node, scope) in known}
+    columns = (one for part in parts for one in calls_and_columns(part, grouped))
+    inputs = filter(scope.names.bindings.find, columns)
+    return any(scope.resolve(one) and not scope.names_other_item(one) for one in inputs)
 
 
 def notation(node: exp.Expr, scope: SelectScope) -> str | None:

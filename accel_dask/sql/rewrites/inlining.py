@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from sqlglot import exp
 
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.identity import may_add_keys
+from accel_dask.sql.bind.identity import has_ungrouped_column, may_add_keys
 from accel_dask.sql.bind.scopes import Names, SelectScope
 from accel_dask.sql.bind.sources import Key, Source
 from accel_dask.sql.calls import is_aggregate, is_in_aggregate
@@ -217,7 +217,7 @@ class Inputs:
         if column.find_ancestor(exp.Query) is not self._select or is_unnamed_field(column):
             return False
         scope, clause = self._scope, [column, *_ancestors(column, self._select)]
-        if any(map(_cannot_be_parenthesized, clause)) or self._may_add_keys:
+        if any(map(_cannot_be_parenthesized, clause)) or self._may_change_grouping:
             return False
         # DuckDB looks up an ungrouped column of HAVING in the enclosing queries, where a name in
         # the expression could be that of a hidden column.
@@ -244,8 +244,10 @@ class Inputs:
         return SelectScope(self._select, self._names)
 
     @cached_property
-    def _may_add_keys(self) -> bool:
-        return may_add_keys(self._scope, trusts_keys=not self._may_be_mask)
+    def _may_change_grouping(self) -> bool:
+        # DuckDB rejects an ungrouped column, but accepts a constant or a key in its place.
+        scope = self._scope
+        return may_add_keys(scope, trusts_keys=not self._may_be_mask) or has_ungrouped_column(scope)
 
     @cached_property
     def _keys(self) -> set[tuple[str, str] | None]:

@@ -162,6 +162,15 @@ def test_subquery_is_not_pulled_up(world: SpreadWorld, sql: str) -> None:
     assert selects(world, sql) == sql.count("SELECT")
 
 
+def test_ungrouped_column_is_rejected_although_it_is_computed_from_a_key(
+    world: SpreadWorld,
+) -> None:
+    sql = "SELECT x, count(*) FROM (SELECT a, a + 1 AS x FROM t) s GROUP BY a"
+    for run in (world.expected, world.answer):
+        with pytest.raises(duckdb.BinderException):
+            run(sql)
+
+
 @pytest.mark.parametrize(("operator", "count"), [("=", 1), ("IS NOT DISTINCT FROM", 2), ("<>", 2)])
 def test_expression_of_a_left_join_is_null_without_a_match(
     world: SpreadWorld, operator: str, count: int
