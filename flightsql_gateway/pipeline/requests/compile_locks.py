@@ -17,8 +17,8 @@ from __future__ import annotations
 import threading
 import time
 import weakref
-from collections.abc import Callable, Hashable
-from contextlib import ExitStack
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -48,6 +48,8 @@ ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after it sends a statement."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
+_YIELD_SECONDS: Final = 0.001
+"""The time in which a waiting thread can take a lock that was just released."""
 _QUEUE_POLL_SECONDS: Final = 0.25
 """The same interval for statements that wait behind others of their user. After a start, there
 can be hundreds of them, and each check takes the GIL from the statement that compiles.
@@ -64,19 +66,27 @@ class _Account:
     lock: threading.RLock = field(default_factory=threading.RLock)
     paid_at: float = 0.0
     """The monotonic time at which the tenant's CPU use will be back within its share."""
+    resuming: set[Compilation] = field(default_factory=set)
+    """The large statements that are under way and wait for the lock."""
 
 
 @dataclass(slots=True, eq=False)
 class Compilation:
     """The progress of one statement, which can take the compile lock in several stages.
 
-    A large statement is throttled only before its first stage. If it also waited between stages,
-    every waiting connection would hold a syntax tree of several megabytes.
+    A large statement can be throttled only until it has used its free time. If it also waited
+    later, every waiting connection would hold a syntax tree of several megabytes. Until then, it
+    also waits for those that are under way. Otherwise, the statements of all connections could get
+    under way while no other tenant is active, and none of their remaining work could be throttled.
     """
 
-    has_started: bool = False
     free_seconds: float = FREE_SECONDS
     """The CPU time that the remaining stages can use without counting against the share."""
+
+    @property
+    def is_under_way(self) -> bool:
+        """Whether the statement has used all of its free time."""
+        return not self.free_seconds
 
     def spend(self, cpu_seconds: float) -> float:
         """Record the CPU time of one stage, and return the part of it that is not free."""
@@ -145,11 +155,23 @@ class CompileLocks:
         if not account.lock.acquire(timeout=_POLL_SECONDS):
             return None
         is_ahead = account.paid_at - self._clock() > BURST_SECONDS / self._share
-        if may_throttle and is_ahead and self.others_are_active(tenant):
+        is_throttled = is_ahead and self.others_are_active(tenant)
+        if may_throttle and (is_throttled or account.resuming):
             account.lock.release()
-            time.sleep(_POLL_SECONDS)
+            time.sleep(_POLL_SECONDS if is_throttled else _YIELD_SECONDS)
             return None
         return account.lock
+
+    @contextmanager
+    def resuming(self, tenant: TenantId, compilation: Compilation | None) -> Iterator[None]:
+        """If `compilation` is under way, let it precede other large statements in the block."""
+        resuming = self._accounts[tenant].resuming
+        if compilation is not None and compilation.is_under_way:
+            resuming.add(compilation)
+        try:
+            yield
+        finally:
+            resuming.discard(compilation)
 
     def charge(self, tenant: TenantId, cpu_seconds: float) -> None:
         """Count CPU time against the tenant's share. The caller must hold the lock."""
@@ -197,13 +219,13 @@ class CompileLock:
     def __enter__(self) -> None:
         with ExitStack() as stack:
             stack.enter_context(unlocked())  # Cached statements must not wait for a compilation.
-            stack.callback(self._acquire().release)
+            with self._locks.resuming(self._tenant, self._large):
+                stack.callback(self._acquire().release)
             if not self._held:
                 self._cpu_at_start = time.thread_time()
                 self._next_check = time.monotonic() + _POLL_SECONDS
                 stack.callback(self._charge)
                 if self._large is not None:
-                    self._large.has_started = True
                     pause = self._locks.throttle_of(self._tenant).pause_bulk_work
                     stack.enter_context(LONG_COMPILATIONS.at_low_priority(pause))
             self._held += (stack.pop_all(),)
@@ -216,11 +238,12 @@ class CompileLock:
 
     def _acquire(self) -> threading.RLock:
         deadline = time.monotonic() + MAX_WAIT_SECONDS
-        may_throttle = self._large is not None and not (self._held or self._large.has_started)
-        # A nested acquisition must not queue behind a statement that waits for the outer one.
+        # A nested acquisition must not wait for a statement that waits for the outer one.
+        is_nested = getattr(_this_thread, "depth", 0) > 0
+        may_throttle = self._large is not None and not (is_nested or self._large.is_under_way)
         user_lock = (
             threading.Lock()
-            if getattr(_this_thread, "depth", 0)
+            if is_nested
             else self._locks.user_lock(self._tenant, self._user, may_throttle=may_throttle)
         )
         while not user_lock.acquire(timeout=_QUEUE_POLL_SECONDS):

@@ -15,7 +15,7 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.frontends.duckdb.statement import Statement
-from flightsql_gateway.pipeline.requests.compile_locks import Compilation
+from flightsql_gateway.pipeline.requests.compile_locks import FREE_SECONDS, Compilation
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.routing.transactions import Transaction
 
@@ -143,7 +143,7 @@ class Query(Struct, frozen=True, kw_only=True):
 
     def release(self) -> None:
         """Free the trees of a query that has ended; see `Statement.release`."""
-        self.compilation.has_started = False
+        self.compilation.free_seconds = FREE_SECONDS
         for statement in (self.source, self.authorization.source if self.authorization else None):
             if statement is not None:
                 statement.release()

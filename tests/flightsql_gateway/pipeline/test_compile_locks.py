@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,7 @@ import pymysql
 import pytest
 from gateway_world import World
 from test_shared_gateway import gateway as shared_gateway
-from waiting import wait_until
+from waiting import LONG_SECONDS, wait_until
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, ConfigError, DeadlineExceeded, QueryCancelled
@@ -139,15 +139,56 @@ def test_large_statements_wait_for_their_share_only_while_other_tenants_are_acti
     assert not must_wait(compile_locks.LARGE_STATEMENT)
 
 
-def test_large_statement_is_throttled_only_before_its_first_stage(
+def test_large_statement_does_not_start_while_another_one_waits_to_resume(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    gateway, large, started = (
+        CompileLocks(),
+        compile_locks.LARGE_STATEMENT,
+        Compilation(free_seconds=0),
+    )
+    is_waiting, may_continue, try_acquire = (
+        threading.Event(),
+        threading.Event(),
+        gateway.try_acquire,
+    )
+
+    def delay_resumption(tenant: TenantId, *, may_throttle: bool) -> object:
+        if threading.current_thread() is not threading.main_thread():
+            is_waiting.set()
+            may_continue.wait(LONG_SECONDS)
+        return try_acquire(tenant, may_throttle=may_throttle)
+
+    def compile_or_cancel(length: int, compilation: Compilation | None = None) -> None:
+        with gateway.of(ACME, lambda: True, length, "bob" if compilation else "ann", compilation):
+            pass
+
+    monkeypatch.setattr(gateway, "try_acquire", delay_resumption)
+    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+        stack.callback(may_continue.set)
+        resumed = pool.submit(compile_or_cancel, large, started)
+        assert is_waiting.wait(LONG_SECONDS)
+        with pytest.raises(QueryCancelled):
+            compile_or_cancel(large)
+        with gateway.of(ACME, lambda: True, large - 1, "ann"):
+            compile_or_cancel(large)  # It has the lock that the other statement waits for.
+    resumed.result()
+    compile_or_cancel(large)
+
+
+@pytest.mark.parametrize("is_costly", [False, True])
+def test_large_statement_is_throttled_only_until_it_has_used_its_free_time(
+    is_costly: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spend = Compilation.spend
+    monkeypatch.setattr(Compilation, "spend", lambda self, _: spend(self, float(is_costly)))
     with shared_gateway() as world:
         pipeline, attempts = world.app.pipeline, list[bool]()
         try_acquire = pipeline.compile_locks.try_acquire
 
         def record(tenant: TenantId, *, may_throttle: bool) -> object:
-            attempts.append(may_throttle)
+            if not getattr(compile_locks._this_thread, "depth", 0):
+                attempts.append(may_throttle)
             return try_acquire(tenant, may_throttle=may_throttle)
 
         monkeypatch.setattr(pipeline.compile_locks, "try_acquire", record)
@@ -160,7 +201,7 @@ def test_large_statement_is_throttled_only_before_its_first_stage(
             request = Request(principal=principal, dialect=DUCKDB, text=text)
             pipeline.run(request, lambda: False).close()
             assert attempts[0]
-            assert set(attempts[1:]) == {False}
+            assert set(attempts[1:]) == {not is_costly}
             assert pipeline.planner.cached_bytes() > cached
 
 
