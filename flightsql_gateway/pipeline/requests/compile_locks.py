@@ -48,12 +48,12 @@ ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after it sends a statement."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
-_YIELD_SECONDS: Final = 0.001
-"""The time in which a waiting thread can take a lock that was just released."""
 _QUEUE_POLL_SECONDS: Final = 0.25
 """The same interval for statements that wait behind others of their user. After a start, there
 can be hundreds of them, and each check takes the GIL from the statement that compiles.
 """
+_YIELD_SECONDS: Final = 0.001
+"""The time in which a waiting thread can take a lock that was just released."""
 
 _this_thread: Final = threading.local()
 """Its attribute `depth` is the number of compile locks that the current thread holds."""
