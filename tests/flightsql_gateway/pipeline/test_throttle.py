@@ -111,9 +111,11 @@ def test_similar_tenants_do_not_wait_for_each_other(gateway: Gateway) -> None:
     assert gateway.pause_of(gateway.one) == gateway.pause_of(gateway.other) == 0
 
 
-@pytest.mark.parametrize("pause", [Throttle.pause, Throttle.pause_bulk_work])
+@pytest.mark.parametrize(
+    ("pause", "poll"), [(Throttle.pause, POLL), (Throttle.pause_bulk_work, BULK_POLL)]
+)
 def test_constant_queries_of_others_leave_half_of_the_time(
-    gateway: Gateway, pause: Callable[[Throttle], object]
+    gateway: Gateway, pause: Callable[[Throttle], object], poll: float
 ) -> None:
     gateway.on_sleep = lambda: gateway.other.begin("query")
     pauses, started = list[float](), gateway.now
@@ -123,7 +125,7 @@ def test_constant_queries_of_others_leave_half_of_the_time(
         pauses.append(gateway.now - before)
         gateway.now += 0.002
         gateway.one.charge(0.002)
-    assert max(pauses) <= SHORT_QUERY_SECONDS + BULK_POLL
+    assert max(pauses) <= SHORT_QUERY_SECONDS + poll
     assert sum(pauses) / 20 == pytest.approx(MAX_PAUSED_SHARE, abs=0.02)
 
 
@@ -213,6 +215,8 @@ def test_tenants_of_a_pipeline_see_the_queries_of_each_other(
         monkeypatch.setattr(throttle, "BUSY_LOAD", 1e-9)  # Any use of the CPU is too much.
         fill(busy)
         quiet.begin("query")
+        busy.pause()
+        assert not pauses, "the tenant has used no CPU time yet"
         ann = Principal("ann", TenantId("acme"), ("admin",))
         query = Query(sql="FROM flights", principal=ann)
         if only_plans:
