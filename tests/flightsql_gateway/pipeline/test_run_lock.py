@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,8 +12,10 @@ import pytest
 from gateway_world import World, flights
 from waiting import LONG_SECONDS, PROMPT_SECONDS, wait_until
 
+from accel_dask.errors import ExecutorUnavailable
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
+from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.run_lock import RunLock, Turn, unlocked
 
@@ -91,6 +94,19 @@ def test_no_thread_is_lost_if_timeouts_race_with_releases(pool: ThreadPoolExecut
 
     list(pool.map(run, "aaaabbcd"))
     assert (lock._holder, lock.waiting, lock._queues) == (None, 0, {})
+
+
+def test_lock_is_free_while_connecting_to_an_executor(monkeypatch: pytest.MonkeyPatch) -> None:
+    lock, holders = RunLock(LONG_SECONDS), list[Turn | None]()
+
+    def time_out(*_: object, **__: object) -> socket.socket:
+        holders.append(lock._holder)
+        raise TimeoutError
+
+    monkeypatch.setattr(socket, "create_connection", time_out)
+    with Turn(lock, "a"), pytest.raises(ExecutorUnavailable):
+        ExecutorClients().send("executor:1", b"")
+    assert holders == [None]
 
 
 def test_statement_waits_only_for_its_own_tenant(pool: ThreadPoolExecutor) -> None:
