@@ -75,15 +75,15 @@ class BatchFailure(Struct, frozen=True):
 
 async def batch(call: HttpCall) -> ASGIApp:
     """Run several statements on the same epochs, and send each result when it is ready."""
-    return await call.in_thread(_Response, call, await call.body())
+    return await call.in_thread(_Response, call)
 
 
 class _Response:
     """The response to a batch. Its statements start when it is sent."""
 
-    def __init__(self, call: HttpCall, body: bytes) -> None:
+    def __init__(self, call: HttpCall) -> None:
         """Decode and admit the batch. This method blocks."""
-        statements, parts = decoded(body, Statements).statements, call.parts
+        statements, parts = decoded(call.body, Statements).statements, call.parts
         pipeline, principal = parts.pipeline, call.principal
         options = admit_tiles(pipeline, parts.settings, principal, call.options, len(statements))
         self._call = call

@@ -66,6 +66,8 @@ class HttpCall:
 
     parts: GatewayParts
     request: HttpRequest
+    body: bytes
+    """The body of a POST request. It is empty for other methods."""
     connection: Connection
     caller: Caller
     principal: Principal
@@ -85,26 +87,21 @@ class HttpCall:
         """
         return self.parts.authenticator.current(self.caller.login, self.principal)
 
-    async def body(self) -> bytes:
-        """Return the body of the request.
 
-        Raises:
-            InvalidRequest: If the body exceeds `gateway.http_max_request_bytes`.
-            QueryCancelled: If the client disconnects.
-        """
-        limit, chunks, size = self.parts.settings.http_max_request_bytes, [], 0
-        try:
-            async for chunk in self.request.stream():
-                if (size := size + len(chunk)) > limit:
-                    raise InvalidRequest(
-                        f"The request body exceeds the limit of {limit:,} bytes. Send a smaller "
-                        "request, or raise gateway.http_max_request_bytes.",
-                        status=413,
-                    )
-                chunks.append(chunk)
-        except ClientDisconnect as error:
-            raise QueryCancelled("The client disconnected while sending the request.") from error
-        return b"".join(chunks)
+async def _read_body(request: HttpRequest, limit: int) -> bytes:
+    chunks, size = [], 0
+    try:
+        async for chunk in request.stream():
+            if (size := size + len(chunk)) > limit:
+                raise InvalidRequest(
+                    f"The request body exceeds the limit of {limit:,} bytes. Send a smaller "
+                    "request, or raise gateway.http_max_request_bytes.",
+                    status=413,
+                )
+            chunks.append(chunk)
+    except ClientDisconnect as error:
+        raise QueryCancelled("The client disconnected while sending the request.") from error
+    return b"".join(chunks)
 
 
 def decoded[T](body: bytes | str, kind: type[T], what: str = "The request body") -> T:
@@ -149,19 +146,14 @@ class Callers:
         self._known = BoundedCache[bytes, Caller](_LOGINS)
         self._threads = CapacityLimiter(math.inf)  # `RequestLimit` bounds the number of threads.
 
-    async def call_of(self, request: HttpRequest) -> HttpCall:
-        """Authenticate `request` and parse its options.
+    async def caller_of(self, request: HttpRequest) -> Caller:
+        """Authenticate `request` by its headers.
 
         Raises:
             Unauthenticated: If the request has no valid bearer token.
-            AccelError: If an option is invalid, or the tenant's login rate is exceeded.
+            AccelError: If the tenant's login rate is exceeded.
         """
-        authorization, headers = b"", dict[str, list[str]]()
-        for name, value in request.scope["headers"]:
-            if name == b"authorization":
-                authorization = value
-            elif name.startswith(_OPTION_PREFIXES):
-                headers.setdefault(name.decode("latin-1"), []).append(value.decode("latin-1"))
+        authorization = dict(request.scope["headers"]).get(b"authorization", b"")
         key = hashlib.sha256(authorization).digest()
         if (caller := self._known.get(key)) is None:
             peer = request.client.host if request.client else ""
@@ -175,14 +167,31 @@ class Callers:
         except Unauthenticated:
             self._known.discard(key)  # The next attempt is audited, and gets the exact reason.
             raise
+        return caller
+
+    async def call_of(self, request: HttpRequest, caller: Caller) -> HttpCall:
+        """Read the body and the options of `request`, and then determine its principal.
+
+        Raises:
+            AuthError: If the token is no longer valid, or does not allow the header `x-accel-as`.
+            InvalidRequest: If the body exceeds `gateway.http_max_request_bytes`.
+            AccelError: If an option is invalid, or the client disconnects.
+        """
+        parts, body, headers = self._parts, b"", dict[str, list[str]]()
+        if request.method == "POST":
+            body = await _read_body(request, parts.settings.http_max_request_bytes)
+            caller.session.refresh()  # A client can delay its body until it has lost a role.
+        for name, value in request.scope["headers"]:
+            if name.startswith(_OPTION_PREFIXES):
+                headers.setdefault(name.decode("latin-1"), []).append(value.decode("latin-1"))
         principal, connection = caller.session.principal, connection_of(request.scope)
         if AS_USER in headers:
             login = replace(caller.login, principal=principal)
             principal = self._authenticator.impersonate(login, ",".join(headers[AS_USER]))
-        quota = self._parts.routing.current().quota_of(principal.tenant)
+        quota = parts.routing.current().quota_of(principal.tenant)
         connection.write_seconds = quota.client_idle_ms / 1000
         options = read_options(headers, principal.tenant)
-        return HttpCall(self._parts, request, connection, caller, principal, options, self._threads)
+        return HttpCall(parts, request, body, connection, caller, principal, options, self._threads)
 
     def _log_in(self, authorization: str, peer: str) -> Login:
         scheme, _, token = authorization.partition(" ")
@@ -275,10 +284,12 @@ class Authenticated:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         connection = connection_of(scope)
         try:
-            call = await self.callers.call_of(HttpRequest(scope, receive))
-            if not self.serves_endpoints:
-                call.parts.authenticator.admitted(call.principal)
-            with self.limit.counting(call.caller.login):
+            request = HttpRequest(scope, receive)
+            caller = await self.callers.caller_of(request)
+            with self.limit.counting(caller.login):
+                call = await self.callers.call_of(request, caller)
+                if not self.serves_endpoints:
+                    call.parts.authenticator.admitted(call.principal)
                 await (await self.handler(call))(scope, receive, send)
                 await connection.drained()  # An unread response still counts against the limit.
         except Exception as error:  # noqa: BLE001 - `problem_response` logs unexpected errors

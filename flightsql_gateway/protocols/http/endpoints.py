@@ -89,7 +89,7 @@ async def create_endpoint(publisher: Publisher, call: HttpCall) -> Response:
     """Create or replace an endpoint. This requires the role `admin`."""
     if not call.principal.is_admin:
         raise PermissionDenied("Creating an endpoint requires the role admin.")
-    definition = decoded(await call.body(), EndpointDefinition)
+    definition = decoded(call.body, EndpointDefinition)
     return json_response(_info(await publisher.write(call, partial(_store, call, definition))))
 
 

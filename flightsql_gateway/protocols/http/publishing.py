@@ -106,7 +106,7 @@ class Publisher:
         """
         if not call.principal.is_admin:
             raise PermissionDenied("Publishing a dataset requires the role admin.")
-        options = decoded(await call.body() or b"{}", PublishOptions)
+        options = decoded(call.body or b"{}", PublishOptions)
         dataset = await call.in_thread(_named_dataset, call)
         requested = await self.write(call, partial(self._request, call, dataset, options))
         if not options.wait_seconds:

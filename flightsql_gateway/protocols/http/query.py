@@ -60,7 +60,7 @@ _decode_stored: Final = msgspec.msgpack.Decoder(_Complete).decode
 async def query(call: HttpCall) -> ASGIApp:
     """Run the statement in the body of a POST request, or in the URL of a GET request."""
     scope = call.request.scope
-    body = await call.body() if scope["method"] == "POST" else scope["query_string"]
+    body = call.body if scope["method"] == "POST" else scope["query_string"]
     return await result_response(call, body, partial(_run_statement, call, body))
 
 

@@ -15,22 +15,20 @@ class McpEndpoint:
     """Handles the authenticated requests of MCP clients. Use this class only on the event loop."""
 
     def __init__(self) -> None:
-        self._respond: Callable[[HttpCall, bytes], ASGIApp] | None = None
+        self._respond: Callable[[HttpCall], ASGIApp] | None = None
 
     async def handle(self, call: HttpCall) -> ASGIApp:
         """Return the response to one MCP message.
 
         Raises:
             PermissionDenied: If a web page of another origin sent the request.
-            InvalidRequest: If the body is too large.
         """
         _check_origin(call)
-        body = await call.body()
         if self._respond is None:
             # The SDK is large and slow to import, and many gateways never need it.
             sdk = await call.in_thread(importlib.import_module, f"{__package__}.sdk")
             self._respond = sdk.respond
-        return self._respond(call, body)
+        return self._respond(call)
 
 
 def _check_origin(call: HttpCall) -> None:

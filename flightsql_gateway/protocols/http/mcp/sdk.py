@@ -39,12 +39,12 @@ _READ_ONLY: Final = types.ToolAnnotations(
 logging.getLogger("mcp.server").setLevel(logging.ERROR)
 
 
-def respond(call: HttpCall, body: bytes) -> ASGIApp:
-    """Return the response to the MCP message in `body`."""
-    return partial(_serve, call, body)
+def respond(call: HttpCall) -> ASGIApp:
+    """Return the response to the MCP message in the body of `call`."""
+    return partial(_serve, call)
 
 
-async def _serve(call: HttpCall, body: bytes, scope: Scope, receive: Receive, send: Send) -> None:
+async def _serve(call: HttpCall, scope: Scope, receive: Receive, send: Send) -> None:
     server = Server(
         "accel-dask",
         version=__version__,
@@ -60,7 +60,7 @@ async def _serve(call: HttpCall, body: bytes, scope: Scope, receive: Receive, se
         stateless=True,
         max_request_body_size=call.parts.settings.http_max_request_bytes,
     )
-    unread: list[Message] = [{"type": "http.request", "body": body}]
+    unread: list[Message] = [{"type": "http.request", "body": call.body}]
 
     async def receive_again() -> Message:
         return unread.pop() if unread else await receive()

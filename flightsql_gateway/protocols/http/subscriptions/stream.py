@@ -49,13 +49,13 @@ async def subscribe(hub: Hub, call: HttpCall) -> ASGIApp:
             f"A subscription always reads the current epochs. Remove the headers {EPOCHS} and "
             f"{SHARD}."
         )
-    options, statements, versions = await call.in_thread(_parse, call, await call.body())
+    options, statements, versions = await call.in_thread(_parse, call)
     return Subscriber(hub, call, options, statements, versions)
 
 
-def _parse(call: HttpCall, body: bytes) -> tuple[Options, dict[str, bytes], dict[str, str | None]]:
+def _parse(call: HttpCall) -> tuple[Options, dict[str, bytes], dict[str, str | None]]:
     """Return the tiles' options, their statements in JSON, and the versions that the client has."""
-    tiles, parts = decoded(body, SubscriptionRequest).tiles, call.parts
+    tiles, parts = decoded(call.body, SubscriptionRequest).tiles, call.parts
     # Only the request counts against the rate limit. Otherwise one subscriber's limit could make
     # a shared tile fail for all subscribers.
     options = admit_tiles(parts.pipeline, parts.settings, call.principal, call.options, len(tiles))

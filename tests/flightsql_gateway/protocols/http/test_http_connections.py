@@ -8,21 +8,26 @@ import shutil
 import socket
 import ssl
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import httpx
 import pytest
 from certificates import Certificates
 from gateway_world import World
-from http_world import client_of, http_world
+from http_world import add_user, client_of, http_world
 from pyarrow import flight
 from waiting import wait_until
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.metastore.records import put_record
+from accel_dask.model.access.roles import Grant
+from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
-from accel_dask.model.tenant import Quota
+from accel_dask.model.tenant import Quota, User
 from flightsql_gateway.protocols.http import connection
 
 SMALL = {"sql": "SELECT count(*) FROM flights"}
@@ -112,6 +117,48 @@ def test_incomplete_request_is_dropped(sent: bytes, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr("flightsql_gateway.protocols.http.server._SWEEP_SECONDS", 0.02)
     with http_world(login_seconds=0.1) as world:
         assert read_until_closed(sending(world, sent)) == b""
+
+
+def send_with_late_body(
+    world: World, path: str, body: object, meanwhile: Callable[[], object]
+) -> bytes:
+    """Send a request as `eve`, call `meanwhile` before sending its body, and return the response."""
+    content = json.dumps(body).encode()
+    head = (
+        f"POST {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer secret-of-eve\r\n"
+        f"Connection: close\r\nExpect: 100-continue\r\nContent-Length: {len(content)}\r\n\r\n"
+    )
+    link = sending(world, head.encode())
+    assert link.recv(1000).startswith(b"HTTP/1.1 100")
+    meanwhile()
+    link.sendall(content)
+    return read_until_closed(link)
+
+
+@pytest.mark.parametrize("path", ["/v1/query", "/v1/batch", "/v1/subscriptions", "/mcp"])
+def test_token_that_is_revoked_before_the_body_arrives_is_rejected(world: World, path: str) -> None:
+    def replace_token() -> None:
+        put_record(world.store, User.with_token("eve", TenantId("acme"), "another-secret"))
+        world.wait_applied()
+
+    add_user(world, "eve", "reader")
+    assert send_with_late_body(world, path, SMALL, replace_token).startswith(b"HTTP/1.1 401")
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "expected"),
+    [
+        ("/v1/query", {"sql": "SELECT count(*) FROM flights"}, b"[[3]]"),
+        ("/v1/endpoints", {"name": "everything", "sql": "FROM flights"}, b"HTTP/1.1 403"),
+        ("/v1/datasets/flights/publish", {}, b"HTTP/1.1 403"),
+    ],
+)
+def test_request_has_the_roles_of_the_moment_when_its_body_arrives(
+    world: World, path: str, body: object, expected: bytes
+) -> None:
+    add_user(world, "eve", "admin")
+    demote = partial(add_user, world, "eve", Grant(table="flights", where="id < 3"))
+    assert expected in send_with_late_body(world, path, body, demote)
 
 
 def test_silent_connections_cannot_lock_out_clients() -> None:
