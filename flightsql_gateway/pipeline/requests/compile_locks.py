@@ -46,6 +46,10 @@ BURST_SECONDS: Final = 0.5
 """The CPU time by which a tenant can exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after it sends a statement."""
+MAX_RESUMING_USERS: Final = 2
+"""How many users must have a statement under way before the large statements of other users wait.
+With a limit of one, a single user could keep all others waiting.
+"""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
 _QUEUE_POLL_SECONDS: Final = 0.25
@@ -66,8 +70,13 @@ class _Account:
     lock: threading.RLock = field(default_factory=threading.RLock)
     paid_at: float = 0.0
     """The monotonic time at which the tenant's CPU use will be back within its share."""
-    resuming: set[Compilation] = field(default_factory=set)
-    """The large statements that are under way and wait for the lock."""
+    resuming: dict[Compilation, str] = field(default_factory=dict)
+    """The large statements that are under way and wait for the lock, each with its user."""
+
+    def has_resumption_before(self, user: str) -> bool:
+        """Return whether a new large statement of `user` must wait for one that is under way."""
+        users = set(self.resuming.copy().values())
+        return user in users or len(users) >= MAX_RESUMING_USERS
 
 
 @dataclass(slots=True, eq=False)
@@ -135,13 +144,14 @@ class CompileLocks:
         large = (compilation or Compilation()) if length >= LARGE_STATEMENT else None
         return CompileLock(self, tenant, user, is_cancelled, large)
 
-    def user_lock(self, tenant: TenantId, user: str, *, may_throttle: bool) -> threading.Lock:
+    def user_lock(self, tenant: TenantId, user: str, large: Compilation | None) -> threading.Lock:
         """Return the lock that a user's statement holds while it waits for the tenant's lock.
 
-        Statements that can be throttled have their own lock.
+        Small statements, large ones and large ones that are under way have separate locks.
         """
+        key = tenant, user, None if large is None else large.is_under_way
         with self._guard:
-            return self._user_locks.setdefault((tenant, user, may_throttle), threading.Lock())
+            return self._user_locks.setdefault(key, threading.Lock())
 
     def mark_active(self, tenant: TenantId) -> None:
         """Record that `tenant` has sent a statement, which limits the others to their share."""
@@ -149,29 +159,34 @@ class CompileLocks:
             self._previous = self._latest
         self._latest = tenant, self._clock()
 
-    def try_acquire(self, tenant: TenantId, *, may_throttle: bool) -> threading.RLock | None:
+    def try_acquire(
+        self, tenant: TenantId, user: str, *, may_throttle: bool
+    ) -> threading.RLock | None:
         """Acquire and return the tenant's lock, or return None if it is not free very soon."""
         account = self._accounts[tenant]
         if not account.lock.acquire(timeout=_POLL_SECONDS):
             return None
         is_ahead = account.paid_at - self._clock() > BURST_SECONDS / self._share
         is_throttled = is_ahead and self.others_are_active(tenant)
-        if may_throttle and (is_throttled or account.resuming):
+        if may_throttle and (is_throttled or account.has_resumption_before(user)):
             account.lock.release()
             time.sleep(_POLL_SECONDS if is_throttled else _YIELD_SECONDS)
             return None
         return account.lock
 
     @contextmanager
-    def resuming(self, tenant: TenantId, compilation: Compilation | None) -> Iterator[None]:
+    def resuming(
+        self, tenant: TenantId, user: str, compilation: Compilation | None
+    ) -> Iterator[None]:
         """If `compilation` is under way, let it precede other large statements in the block."""
         resuming = self._accounts[tenant].resuming
         if compilation is not None and compilation.is_under_way:
-            resuming.add(compilation)
+            resuming[compilation] = user
         try:
             yield
         finally:
-            resuming.discard(compilation)
+            if compilation is not None:
+                resuming.pop(compilation, None)
 
     def charge(self, tenant: TenantId, cpu_seconds: float) -> None:
         """Count CPU time against the tenant's share. The caller must hold the lock."""
@@ -219,7 +234,7 @@ class CompileLock:
     def __enter__(self) -> None:
         with ExitStack() as stack:
             stack.enter_context(unlocked())  # Cached statements must not wait for a compilation.
-            with self._locks.resuming(self._tenant, self._large):
+            with self._locks.resuming(self._tenant, self._user, self._large):
                 stack.callback(self._acquire().release)
             if not self._held:
                 self._cpu_at_start = time.thread_time()
@@ -244,13 +259,13 @@ class CompileLock:
         user_lock = (
             threading.Lock()
             if is_nested
-            else self._locks.user_lock(self._tenant, self._user, may_throttle=may_throttle)
+            else self._locks.user_lock(self._tenant, self._user, self._large)
         )
         while not user_lock.acquire(timeout=_QUEUE_POLL_SECONDS):
             self._check_wait(deadline)
         try:
             while (
-                lock := self._locks.try_acquire(self._tenant, may_throttle=may_throttle)
+                lock := self._locks.try_acquire(self._tenant, self._user, may_throttle=may_throttle)
             ) is None:
                 self._check_wait(deadline)
         finally:

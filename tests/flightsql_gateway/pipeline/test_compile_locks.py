@@ -9,7 +9,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -77,9 +77,9 @@ def test_only_one_statement_of_each_user_competes_for_the_lock(
     gateway, waiting, competing = CompileLocks(), set[int](), set[int]()
     try_acquire = gateway.try_acquire
 
-    def compete(tenant: TenantId, *, may_throttle: bool) -> object:
+    def compete(tenant: TenantId, user: str, *, may_throttle: bool) -> object:
         competing.add(threading.get_ident())
-        return try_acquire(tenant, may_throttle=may_throttle)
+        return try_acquire(tenant, user, may_throttle=may_throttle)
 
     def take_lock(user: str) -> None:
         with gateway.of(ACME, lambda: bool(waiting.add(threading.get_ident())), user=user):
@@ -139,41 +139,49 @@ def test_large_statements_wait_for_their_share_only_while_other_tenants_are_acti
     assert not must_wait(compile_locks.LARGE_STATEMENT)
 
 
-def test_large_statement_does_not_start_while_another_one_waits_to_resume(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize(
+    ("resuming", "must_wait"), [(["ann"], True), (["bob", "cat"], True), (["bob"], False)]
+)
+def test_large_statement_waits_for_resumptions_of_its_user_or_of_several_others(
+    resuming: list[str], must_wait: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    gateway, large, started = (
-        CompileLocks(),
-        compile_locks.LARGE_STATEMENT,
-        Compilation(free_seconds=0),
-    )
-    is_waiting, may_continue, try_acquire = (
-        threading.Event(),
-        threading.Event(),
-        gateway.try_acquire,
-    )
+    gateway, large = CompileLocks(), compile_locks.LARGE_STATEMENT
+    waiting, may_continue, try_acquire = set[str](), threading.Event(), gateway.try_acquire
 
-    def delay_resumption(tenant: TenantId, *, may_throttle: bool) -> object:
+    def delay_resumption(tenant: TenantId, user: str, *, may_throttle: bool) -> object:
         if threading.current_thread() is not threading.main_thread():
-            is_waiting.set()
+            waiting.add(user)
             may_continue.wait(LONG_SECONDS)
-        return try_acquire(tenant, may_throttle=may_throttle)
+        return try_acquire(tenant, user, may_throttle=may_throttle)
 
-    def compile_or_cancel(length: int, compilation: Compilation | None = None) -> None:
-        with gateway.of(ACME, lambda: True, length, "bob" if compilation else "ann", compilation):
+    def resume(user: str) -> None:
+        with gateway.of(ACME, lambda: False, large, user, Compilation(free_seconds=0)):
+            pass
+
+    def compile_or_cancel() -> None:
+        with gateway.of(ACME, lambda: True, large, "ann"):
             pass
 
     monkeypatch.setattr(gateway, "try_acquire", delay_resumption)
-    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+    with ThreadPoolExecutor(2) as pool, ExitStack() as stack:
         stack.callback(may_continue.set)
-        resumed = pool.submit(compile_or_cancel, large, started)
-        assert is_waiting.wait(LONG_SECONDS)
-        with pytest.raises(QueryCancelled):
-            compile_or_cancel(large)
+        resumed = [pool.submit(resume, user) for user in resuming]
+        wait_until(lambda: len(waiting) == len(resuming))
+        with pytest.raises(QueryCancelled) if must_wait else nullcontext():
+            compile_or_cancel()
         with gateway.of(ACME, lambda: True, large - 1, "ann"):
-            compile_or_cancel(large)  # It has the lock that the other statement waits for.
-    resumed.result()
-    compile_or_cancel(large)
+            compile_or_cancel()  # It has the lock that the other statements wait for.
+    assert not any(one.exception() for one in resumed)
+    compile_or_cancel()
+
+
+def test_resumption_does_not_wait_behind_the_small_statements_of_its_user() -> None:
+    gateway, large = CompileLocks(), compile_locks.LARGE_STATEMENT
+    with (
+        gateway.user_lock(ACME, "ann", None),
+        gateway.of(ACME, lambda: True, large, "ann", Compilation(free_seconds=0)),
+    ):
+        pass
 
 
 @pytest.mark.parametrize("is_costly", [False, True])
@@ -186,10 +194,10 @@ def test_large_statement_is_throttled_only_until_it_has_used_its_free_time(
         pipeline, attempts = world.app.pipeline, list[bool]()
         try_acquire = pipeline.compile_locks.try_acquire
 
-        def record(tenant: TenantId, *, may_throttle: bool) -> object:
+        def record(tenant: TenantId, user: str, *, may_throttle: bool) -> object:
             if not getattr(compile_locks._this_thread, "depth", 0):
                 attempts.append(may_throttle)
-            return try_acquire(tenant, may_throttle=may_throttle)
+            return try_acquire(tenant, user, may_throttle=may_throttle)
 
         monkeypatch.setattr(pipeline.compile_locks, "try_acquire", record)
         items = ", ".join(f"id * {number}" for number in range(300))
@@ -274,9 +282,9 @@ def test_every_wait_for_the_lock_ends_with_the_query(
         is_waiting = threading.Event()
         try_acquire = pipeline.compile_locks.try_acquire
 
-        def report_waiting(tenant: TenantId, *, may_throttle: bool) -> object:
+        def report_waiting(tenant: TenantId, user: str, *, may_throttle: bool) -> object:
             is_waiting.set()
-            return try_acquire(tenant, may_throttle=may_throttle)
+            return try_acquire(tenant, user, may_throttle=may_throttle)
 
         with pipeline.compile_locks.of(ACME, lambda: False):
             monkeypatch.setattr(pipeline.compile_locks, "try_acquire", report_waiting)

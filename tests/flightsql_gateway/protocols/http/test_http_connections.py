@@ -122,7 +122,7 @@ def test_incomplete_request_is_dropped(sent: bytes, monkeypatch: pytest.MonkeyPa
 def send_with_late_body(
     world: World, path: str, body: object, meanwhile: Callable[[], object]
 ) -> bytes:
-    """Send a request as `eve`, call `meanwhile` before sending its body, and return the response."""
+    """Send a request as `eve`, call `meanwhile` before its body, and return the response."""
     content = json.dumps(body).encode()
     head = (
         f"POST {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer secret-of-eve\r\n"
