@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
@@ -12,6 +12,8 @@ from msgspec import structs
 
 from accel_dask.errors import LimitExceeded, RoutingError, UnsupportedQuery
 from accel_dask.query_planner.compiled import CompiledQuery
+from accel_dask.sql.types import Type
+from accel_dask.wire.arrow_types import arrow_type
 from flightsql_gateway.pipeline.local import evaluate_locally
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
@@ -45,7 +47,7 @@ class Descriptions:
         self._schemas = WeakKeyDictionary[CompiledQuery, pa.Schema]()
 
     def describe(self, query: Query, is_cancelled: Callable[[], bool]) -> Description:
-        """Describe `query`. A parameter without a value is taken to be NULL.
+        """Describe `query`. A parameter without a value is taken to be NULL, unless it is a time.
 
         The schema is kept with the query's compilation, so it serves all of the tile's filters and
         values, in every epoch that has the same columns. An error that depends on those is reported
@@ -67,6 +69,7 @@ class Descriptions:
                 described = structs.replace(described, is_unbound=bool(compiled.parameters))
                 if (schema := self._known_schema(described, compiled, is_cancelled)) is not None:
                     return Description(schema, compiled.parameters)
+                described = structs.replace(described, parameters=_samples(compiled.parameters))
         with self._run(described, is_cancelled) as result:
             for _ in result.batches():
                 pass
@@ -83,3 +86,15 @@ class Descriptions:
         # Planning pins the epochs, so that the transaction's result will have this schema.
         plan = self._planner.plan(query, is_cancelled=is_cancelled)
         return schema if compiled.has_columns_of(plan.routes) else None
+
+
+def _samples(types: Sequence[str]) -> bytes:
+    """Return an Arrow stream with a value for each time in `types`, and NULL for the others.
+
+    DuckDB cannot choose among the overloads of a function for NULL. Without a time, return nothing.
+    """
+    row = [pa.array([0], arrow_type(x)) if Type.of(x).is_time else pa.nulls(1) for x in types]
+    if all(column.null_count for column in row):
+        return b""
+    batch = pa.record_batch(row, names=[f"p{n}" for n in range(len(row))])
+    return bytes(batch.schema.serialize()) + bytes(batch.serialize())

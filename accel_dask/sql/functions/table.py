@@ -7,8 +7,9 @@ from types import MappingProxyType
 from typing import Final
 
 from accel_dask.sql.functions.aggregates import AGGREGATE_ROWS
-from accel_dask.sql.functions.records import Function, Volatility
+from accel_dask.sql.functions.records import Function, Group, Volatility
 from accel_dask.sql.functions.scalars import SCALAR_ROWS
+from accel_dask.sql.types import BIGINT
 
 FUNCTIONS: Final[Mapping[str, Function]] = MappingProxyType(
     {name: row for row in (*AGGREGATE_ROWS, *SCALAR_ROWS) for name in (row.name, *row.aliases)}
@@ -30,6 +31,8 @@ def names_of(*functions: str) -> frozenset[str]:
 TO_UNIX_TIME: Final = names_of("epoch", "epoch_ms", "epoch_us")
 """The functions that convert a time to a number that does not depend on the time zone."""
 EXTRACTIONS: Final = names_of("date_part", "extract")
+TIME_PARTS: Final = names_where(lambda row: row.group is Group.TIMES and row.returns == BIGINT)
+"""The functions that return an integer for a time, such as `year`, or for two times."""
 GROUPING_FUNCTIONS: Final = names_of("grouping")
 TRUNCATIONS: Final = names_of("date_trunc")
 SIZED: Final = names_where(lambda row: row.is_sized)

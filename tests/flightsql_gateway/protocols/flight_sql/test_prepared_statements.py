@@ -231,3 +231,35 @@ def test_description_pins_the_epoch_of_a_transaction(site: AccessSite, is_known:
         site.serve(table, [pa.table({"n": ["9", "10"]})], retain_epochs=1)
         site.switch()
         assert rows(cursor, sql) == [(10,)]
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "wall < ? + INTERVAL 1 DAY",
+        "ts >= (?) - INTERVAL '7 days'",
+        "sold < to_days(2) + ?",
+        "wall >= date_trunc('week', ?)",
+        "wall >= time_bucket(INTERVAL 6 HOUR, ?)",
+        "day(wall) = day(?)",
+        "extract(dow FROM wall) = extract(dow FROM ?)",
+        "date_part('hour', ?) = store",
+    ],
+)
+@pytest.mark.parametrize("is_restricted", [False, True])
+def test_parameter_that_must_be_a_time_needs_no_cast(
+    site: AccessSite, engine: duckdb.DuckDBPyConnection, condition: str, is_restricted: bool
+) -> None:
+    user = site.grantee(Grant(table="sales", where="id >= 0")) if is_restricted else ADMIN
+    sql = f"SELECT count(*) FROM sales WHERE upper(channel) = upper(?) AND {condition}"
+    with cursor_of(site, user) as cursor:
+        assert cursor.adbc_prepare(sql).types == [pa.string(), pa.timestamp("us")]
+        for time in (MOMENT, MOMENT.replace(tzinfo=dt.UTC), DAY):
+            cursor.execute(sql, ["web", time])
+            assert cursor.fetchall() == engine.execute(sql, ["web", time]).fetchall()
+
+
+def test_other_arguments_of_time_functions_are_not_times(site: AccessSite) -> None:
+    sql = "SELECT date_diff(?, wall, sold), date_trunc(?, wall), id + ? FROM sales"
+    with cursor_of(site) as cursor:
+        assert cursor.adbc_prepare(sql).types == [pa.string()] * 3
