@@ -67,15 +67,17 @@ _SEARCH: Final = (
 )
 """Returns the value in a row. `i` becomes the number of values that end before the row."""
 _SORTED: Final = (
-    "list_transform([list_select({pairs}, list_grade_up(list_transform({pairs}, lambda e: e['v']), "
-    "'{order}', 'NULLS LAST'))], lambda accel_t: "
-    "list_transform([struct_pack(v := list_transform(accel_t, lambda e: e['v']), "
-    "n := list_transform(accel_t, lambda e: e['n']))], lambda accel_u: {body})[1])[1]"
+    "list_transform([list_select({pairs}, list_grade_up("
+    "list_transform({pairs}, lambda accel_e: accel_e['v']), '{order}', 'NULLS LAST'))], "
+    "lambda accel_t: "
+    "list_transform([struct_pack(v := list_transform(accel_t, lambda accel_e: accel_e['v']), "
+    "n := list_transform(accel_t, lambda accel_e: accel_e['n']))], "
+    "lambda accel_u: {body})[1])[1]"
 )
 """Evaluates `body` with the sorted lists in `accel_u`. The lambdas only give names to values."""
 _EXPANDED: Final = (
-    "list_aggregate(flatten(list_transform({pairs}, lambda e: repeat([e['v']], e['n']))), "
-    "'{name}', {fractions})"
+    "list_aggregate(flatten(list_transform({pairs}, "
+    "lambda accel_e: repeat([accel_e['v']], accel_e['n']))), '{name}', {fractions})"
 )
 _MAX_EXPANSION: Final = 4
 """The largest average count with which a group is expanded. It bounds the memory that is used."""
@@ -179,28 +181,30 @@ def _interpolated(value_at: Callable[[str], str], total: str, fraction: str, kin
     """
     at = Sql("(({} - 1) * CAST({} AS DOUBLE))", total, fraction)
     rows = [Sql("CAST({}({}) AS BIGINT) + 1", name, at) for name in ("floor", "ceil")]
-    ends, result = ("p['lo']", "p['hi']"), DOUBLE if kind.kind is Kind.INTEGER else kind
+    ends, result = ("accel_lo", "accel_hi"), DOUBLE if kind.kind is Kind.INTEGER else kind
     unit = f"{Decimal(1).scaleb(-kind.scale):f}"
     if kind.kind is Kind.DECIMAL and kind.precision > _MAX_DIGITS:
         low, high = (f"CAST(replace(CAST({end} AS VARCHAR), '.', '') AS HUGEINT)" for end in ends)
-        step = f"CAST(trunc(CAST({high} - {low} AS DOUBLE) * p['d']) AS HUGEINT)"
+        step = f"CAST(trunc(CAST({high} - {low} AS DOUBLE) * accel_d) AS HUGEINT)"
         between = f"CAST({low} + {step} AS DECIMAL(38, 0)) * {unit}"
     elif kind.kind is Kind.DECIMAL:
         unscaled = "CAST(CAST(CAST({} AS DECIMAL(38, {})) * {} AS BIGINT) AS DOUBLE)"
         low, high = (unscaled.format(end, kind.scale, 10**kind.scale) for end in ends)
-        between = f"trunc(list_inner_product([{low}, {high} - {low}], [1, p['d']]))"
+        between = f"trunc(list_inner_product([{low}, {high} - {low}], [1, accel_d]))"
         between = f"CAST(CAST({between} AS BIGINT) AS DECIMAL(19, 0)) * {unit}"
     elif kind == FLOAT:
         low, high = (f"CAST({end} AS DOUBLE)" for end in ends)
-        between = f"list_inner_product([{low}, {high} - {low}], [1, p['d']])"
+        between = f"list_inner_product([{low}, {high} - {low}], [1, accel_d])"
     else:
         low, high = (f"CAST({end} AS DOUBLE)" for end in ends)
-        between = f"list_inner_product([{high}, {low}], [p['d'], 1 - p['d']])"
+        between = f"list_inner_product([{high}, {low}], [accel_d, 1 - accel_d])"
         if kind == DOUBLE:  # The inner product starts from 0.0, so it never returns -0.0.
             between = f"CASE WHEN {low} = 0 AND {high} = 0 THEN {low} + {high} ELSE {between} END"
+    # DuckDB would replace a parameter that is named like a grouping key's alias, or the name of a
+    # struct field that equals a constant grouping key.
     template = (
-        "list_transform([struct_pack(lo := {0}, hi := {5}, d := {1} - floor({1}))], lambda p: "
-        "CASE WHEN p['d'] = 0 OR {2} IS NULL THEN CAST({2} AS {4}) ELSE CAST({3} AS {4}) END)[1]"
+        "invoke(lambda accel_lo, accel_hi, accel_d: CASE WHEN accel_d = 0 OR {2} IS NULL "
+        "THEN CAST({2} AS {4}) ELSE CAST({3} AS {4}) END, {0}, {5}, {1} - floor({1}))"
     )
     return Sql(template, value_at(rows[0]), at, ends[0], between, result, value_at(rows[1]))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
 from sqlglot import exp
@@ -111,6 +112,22 @@ def group_key(element: exp.Expr, scope: SelectScope) -> exp.Expr:
             raise NotMergeable(f"{element.name} is not a column of the query's tables")
         return bare(named[0])
     return element
+
+
+def has_constant_in_sets(scope: SelectScope) -> bool:
+    """Return whether a SELECT has grouping sets and a constant grouping key.
+
+    DuckDB replaces every equal constant outside the aggregates with that key, which is NULL in some
+    rows. A rewrite of such a SELECT therefore cannot add constants.
+    """
+    group = scope.select.args.get("group")
+    for element in group_elements(group) if group and has_sets(group) else ():
+        key = element
+        with suppress(NotMergeable):
+            key = group_key(element, scope)
+        if not key.find(exp.Column):
+            return True
+    return False
 
 
 def from_clauses(select: exp.Select) -> list[exp.Expr]:

@@ -18,6 +18,7 @@ from accel_dask.query_planner.distribute.clauses import (
     NotMergeable,
     group_elements,
     group_key,
+    has_constant_in_sets,
     has_sets,
     sort_elements,
     span_of,
@@ -39,13 +40,14 @@ from accel_dask.sql.calls import (
 from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.duckdb.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.sql.functions.table import GROUPING_FUNCTIONS
-from accel_dask.sql.nodes import bare, clauses_of, own_nodes, unparenthesized
+from accel_dask.sql.nodes import bare, clauses_of, outermost, own_nodes, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, called
 
 KEY: Final = "accel_k"
 PARTIAL: Final = "accel_p"
 _AMBIGUOUS_KEY: Final = "a key of the grouping sets might be written in two ways"
+_COMBINING: Final = (exp.Binary, exp.Case, exp.Coalesce, exp.Greatest, exp.If, exp.Least)
 
 
 class TwoPhaseAggregation:
@@ -237,12 +239,11 @@ class TwoPhaseAggregation:
 
     def _replace_sets(self, group: exp.Expr) -> None:
         """Replace the elements of the grouping sets in `group` with the key columns."""
+        if has_constant_in_sets(self._scope):
+            raise NotMergeable("a grouping set contains a constant")
         elements: dict[str, exp.Expr] = {}
         for element in group_elements(group):
             key = group_key(element, self._scope)
-            # Another occurrence of a constant can be a parameter, and would not be recognized.
-            if not key.find(exp.Column):
-                raise NotMergeable("a grouping set contains a constant")
             if elements.setdefault(column := self._key_column(key), element) != element:
                 raise NotMergeable(_AMBIGUOUS_KEY)
             self._replace_node(element, column)
@@ -260,7 +261,8 @@ class TwoPhaseAggregation:
             if not is_windowed and is_aggregate(node):
                 continue
             if isinstance(node, exp.Literal | exp.Null | exp.Boolean):
-                # Such a node can be part of the syntax, as in `IS NULL` or `DECIMAL(9, 2)`.
+                if clause == "expressions":
+                    self._replace_constant(node)
                 continue
             if called(node) in GROUPING_FUNCTIONS and not all(
                 one.find(exp.Column) for one in node.iter_expressions()
@@ -282,6 +284,15 @@ class TwoPhaseAggregation:
                 raise NotMergeable(f"{node.name} is not a grouping key")
             else:
                 pending += below(node, is_windowed)
+
+    def _replace_constant(self, node: exp.Expr) -> None:
+        """Replace an integer operand that equals a key. Unlike a literal, a key has a fixed type.
+
+        Other constants can be part of the syntax, as in `IS NULL` or `DECIMAL(9, 2)`.
+        """
+        is_operand = node.is_int and isinstance(outermost(node, exp.Paren).parent, _COMBINING)
+        if is_operand and not self._has_sets and (key := self._key_column(node)):
+            self._replace_node(node, key)
 
     def _is_alias(self, node: exp.Expr) -> bool:
         return self._scope.names_other_item(node)

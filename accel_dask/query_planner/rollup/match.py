@@ -40,6 +40,7 @@ from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExp
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
+from accel_dask.query_planner.distribute.clauses import has_constant_in_sets
 from accel_dask.query_planner.percentiles import (
     Percentile,
     percentile_of,
@@ -356,6 +357,8 @@ class RollupMatch:
             raise NoMatch("the query uses WINDOW without GROUP BY")
         if may_add_keys(self._scope):
             raise NoMatch("HAVING might add a key to GROUP BY ALL", "move that condition to WHERE")
+        if has_constant_in_sets(self._scope):
+            raise NoMatch("a grouping set contains a constant", "remove it from GROUP BY")
 
     def _check_subquery(self, query: exp.Expr) -> None:
         """Record the columns of the SELECT that `query` reads. They must be plain dimensions."""

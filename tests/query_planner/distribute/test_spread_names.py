@@ -143,6 +143,7 @@ select leg as k, k * 2 as y, leg * 2 as z from hops union all select 0, 9, -1 or
 select leg as k, k + 1 as y, count(*) from hops group by grouping sets ((leg), (leg + 1))
 select leg as k, k + max(x) as y from hops group by rollup (k, leg)
 select leg, sum(x) as k, k + 1 as y from hops group by rollup (leg)
+select 1 as k, max(x::smallint) + (1) as y, coalesce(min(x::tinyint), 1) as z, sum(x)::decimal(9, 1) as w from hops group by k
 select leg + 1 as k, abs(k) from hops group by all order by abs(k) limit 3
 select leg + 1 as k from hops group by leg order by sum(k * x), 1
 select 1 as k, max(k) over () as y from hops order by k + max(k)

@@ -111,6 +111,11 @@ sites | select case when median(ms) > all([1, 2]) then median(ms) end a, median(
 sites | select site + median(ms) * median(ms) a, median(price) * median(price) from visits group by site order by 1
 sites | select case when count(*) < 0 then list(ms order by ms)[count(*) * 999999999999999999] + list(ms order by ms)[count(*) * 999999999999999999] end a from visits
  | select list(ms order by ms)[2:3] a from visits
+sites | select site as p, median(ms) from visits group by p order by 1
+sites | select 'd' as grain, 'lo' as side, median(ms), quantile_cont(price, 0.3) a from visits group by 1, 2
+ | select 1 as k, median(ms) from visits group by rollup (k) order by 1
+ | select 0.9 as k, site, quantile_disc(ms, 0.9) a from visits group by cube (1, 2) order by all
+ | select 0 as k, count(*) from visits where site > 9 group by rollup (k)
 sites | select list_extract(array_agg(ms order by ms nulls first), cast(1 as bigint)) a from visits
  | select list_extract(array_agg(ms order by site, ms), cast(25000 as bigint)) a from visits
  | select median(distinct clicks), median(visitor) from visits

@@ -209,8 +209,9 @@ def grouping(
     # DuckDB recognizes a key that contains a subquery only by its position in the select list.
     is_literal = any(key.group_key for key in keys) and count_calls(node, "GROUPING")
     distinct_keys = [_repeatable(key, key.distinct_key) for key in keys]
+    # A constant gets no position, because DuckDB would take every equal constant for that key.
     sql = listed(
-        _reference(key, scope.aliases)
+        _reference(key, () if key.is_constant else scope.aliases)
         if is_literal or not key.group_key or key.has_subquery
         else key.group_key
         for key in distinct_keys

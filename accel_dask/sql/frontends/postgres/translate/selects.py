@@ -225,6 +225,11 @@ class SelectWriter:
                 at = self._position(node)
                 value = self._outputs[at - 1].value if at else self._expressions.value(node)
                 self.needs_opaque_values |= bool(sortable(value).estimate or value.nested)
+                if at and value.is_constant and has_grouping_sets(self._node):
+                    # DuckDB would take every equal constant for this key, which can be NULL.
+                    typed = self._typed(value)
+                    value = Value(Sql("coalesce({})", typed.sql), typed.type)
+                    self._outputs[at - 1] = self._outputs[at - 1]._replace(value=value)
                 return self._key(node) if value.is_constant else value.group_key or value.sql
 
     def _sorted(self, node: Expression) -> str:
