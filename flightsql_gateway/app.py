@@ -115,7 +115,6 @@ class GatewayApp:
         self._store = store
         self._tenants = tenants = TenantStates()
         self._observations = Observations((self._observe,), tenants)
-        self._receipts = Receipts(self._observations.flush, tenants)
         self._statistics = LoadStatistics(
             self._observations.running, tenants, self._observations.flush, self._cache_usage
         )
@@ -134,6 +133,7 @@ class GatewayApp:
         self.query_log: Final = QueryLog(
             query_log or QueryLogSettings(), store, lambda: self.routing.view
         )
+        self._receipts = Receipts(self._observations.flush, tenants, self.query_log.was_deleted)
         self._observations.log = self.query_log.add_query
         self._metrics.registry.register(self.query_log)
         self._clients = ExecutorClients()

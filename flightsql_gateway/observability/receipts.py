@@ -273,13 +273,18 @@ class Receipts:
     """The 1,000 most recent receipts of each tenant. Thread-safe."""
 
     def __init__(
-        self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
+        self,
+        flush: Callable[[], None] = lambda: None,
+        tenants: TenantStates | None = None,
+        was_deleted: Callable[[str, str, int], bool] = lambda *_: False,
     ) -> None:
         """Create an empty collection.
 
-        `flush` is called before each lookup. It must add any pending receipts.
+        `flush` is called before each lookup. It must add any pending receipts. For `was_deleted`,
+        see `QueryLog.was_deleted`.
         """
         self._flush = flush
+        self._was_deleted = was_deleted
         self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=MAX_RECEIPTS))
         self.history: Final = History(flush, tenants)
 
@@ -324,8 +329,17 @@ class Receipts:
         return [
             receipt.redacted() if principal.is_restricted else receipt
             for receipt in selected
-            if receipt is not None and _may_see(principal, receipt)
+            if receipt is not None and (principal.is_admin or self._is_own(principal, receipt))
         ]
+
+    def _is_own(self, principal: Principal, receipt: Receipt) -> bool:
+        # If an administrator ran a statement as this user, its text may contain values that the
+        # user must not see.
+        return (
+            receipt.user == principal.user
+            and receipt.impersonator in {"", principal.impersonator}
+            and not self._was_deleted(*principal.owner, receipt.started_at_ms)
+        )
 
     def named(self, tenant: TenantId, user: str, request: str) -> Receipt | None:
         """Find the user's latest query named `request`, and return its receipt.
@@ -341,13 +355,6 @@ class Receipts:
         return next(
             (one for one in self.last(tenant, MAX_RECEIPTS) if one.query_id == query_id), None
         )
-
-
-def _may_see(principal: Principal, receipt: Receipt) -> bool:
-    # If an administrator ran a statement as this user, its text may contain values that the user
-    # must not see.
-    is_own = receipt.user == principal.user and receipt.impersonator in {"", principal.impersonator}
-    return is_own or principal.is_admin
 
 
 def shortened(sql: str) -> str:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import base64
+import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -20,6 +21,7 @@ from access_site import ADMIN, FAILURES, PROTOCOLS, QUOTA, AccessSite, access_si
 from adbc_driver_flightsql import dbapi
 from http_world import client_of
 from postgres_wire import SYNC, RawClient, extended
+from pyarrow import flight
 
 from accel_dask.client import connect
 from accel_dask.client.dask.task_login import GatewayLogin, connected
@@ -29,6 +31,11 @@ from accel_dask.model.codec import decode
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.serving.ticket import Ticket, verify
+from flightsql_gateway.authentication.session_tokens import TEMPORARY_SECONDS
+from flightsql_gateway.protocols.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql.handshake import SessionMiddleware
+from flightsql_gateway.protocols.postgres import backend
+from flightsql_gateway.protocols.postgres.backend import Backend
 from flightsql_gateway.protocols.postgres.messages import message
 from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.routing import transactions
@@ -84,8 +91,8 @@ def advance(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
 def statement_paths(site: AccessSite, user: str, stack: ExitStack) -> dict[str, Callable[[], Any]]:
     """Return a function for each path that counts the user's orders with what it prepared now."""
     sql, login = COUNTS[0], {"username": user, "password": token_of(user)}
-    flight = stack.enter_context(dbapi.connect(site.url, db_kwargs=login, autocommit=True))
-    prepared, partitioned = (stack.enter_context(flight.cursor()) for _ in range(2))
+    adbc = stack.enter_context(dbapi.connect(site.url, db_kwargs=login, autocommit=True))
+    prepared, partitioned = (stack.enter_context(adbc.cursor()) for _ in range(2))
     (ticket,), _ = partitioned.adbc_execute_partitions(sql)
     http = stack.enter_context(client_of(site.app.urls[WireProtocol.HTTP], token_of(user)))
     first = http.post("/v1/query", json={"sql": sql})
@@ -265,6 +272,45 @@ def test_revocation_applies_between_pipelined_executions(
         monkeypatch.setattr(Runner, "complete", revoking)
         replies = client.ask(*extended("SELECT 1"), message(b"E", "c", bytes(4)), SYNC)
         assert b"C42501" in dict(replies)[b"E"]
+
+
+def test_revocation_applies_after_a_write_that_the_client_can_delay(
+    site: AccessSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    user, describe = site.grantee(Grant(table="orders")), Backend._describe
+
+    def revoking(self: Backend, body: Any) -> None:
+        describe(self, body)
+        site.user(user)
+
+    monkeypatch.setattr(backend, "_FLUSH_BYTES", 1)
+    monkeypatch.setattr(Backend, "_describe", revoking)
+    with closing(RawClient(site.port("postgres"), token_of(user), user)) as client:
+        replies = dict(client.ask(*extended("SELECT count(*) FROM orders"), SYNC))
+    assert b"D" not in replies
+    assert b"C42501" in replies[b"E"]
+
+
+def test_flight_call_is_authenticated_when_its_descriptor_arrives(
+    site: AccessSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    token = site.connection(ADMIN).action("accel.temporary_token", {})
+    sessions, is_admitted = site.app._authenticator._sessions, threading.Event()
+    start_call = SessionMiddleware.__init__
+
+    def expiring(*arguments: Any) -> None:
+        start_call(*arguments)
+        monkeypatch.setattr(sessions, "_clock", lambda: time.time() + TEMPORARY_SECONDS + 1)
+        is_admitted.set()
+
+    monkeypatch.setattr(SessionMiddleware, "__init__", expiring)
+    options = flight.FlightCallOptions(headers=[(b"authorization", f"Bearer {token}".encode())])
+    command = messages.wrap(messages.new("CommandStatementIngest", table="late"))
+    with flight.connect(site.url) as client, pytest.raises(flight.FlightUnauthenticatedError):
+        client.do_put(flight.FlightDescriptor.for_command(command), pa.schema([]), options)[
+            0
+        ].close()
+    assert is_admitted.is_set()
 
 
 def test_executor_ticket_expires_after_the_deadline(site: AccessSite) -> None:

@@ -32,7 +32,7 @@ from accel_dask.model.codec import decode
 from accel_dask.model.ids import Path, TenantId
 from accel_dask.model.member import META_PATH, Gateway
 from accel_dask.model.principal import Principal
-from accel_dask.model.system_tables import AUDIT, DAY_MS, QUERIES, SystemTable
+from accel_dask.model.system_tables import AUDIT, QUERIES, SystemTable
 from accel_dask.model.tenant import Tenant, User, tenant_path, user_path
 from accel_dask.object_stores.sinks import Sink, open_sink
 from accel_dask.query_log.chain import audit_key
@@ -90,7 +90,7 @@ class QueryLog(Collector):
         self._followed = ClusterView(0, {})
         self._partitions: dict[str, Partition] = {}
         self._deleted_at_ms: dict[Path, int] = {}
-        """The deletion time of each recently deleted tenant, user or identity provider."""
+        """The deletion time of each deleted tenant, user or identity provider."""
         self._failed_logins: dict[Partition, dict[LoginAttempt, tuple[int, int]]] = {}
         """The failed logins since the last flush. Each value holds the time of the first attempt
         and the number of attempts.
@@ -129,15 +129,12 @@ class QueryLog(Collector):
     def follow(self, view: ClusterView) -> None:
         """Record which tenants and users were created or deleted. Only one thread may call this."""
         now_ms = _now_ms()
-        deleted = {
+        self._deleted_at_ms |= {
             path: now_ms
             for kind in (Tenant, User, IdentityProvider)
             for path, was, now in view.changes_since(self._followed, kind)
             if was is not None and (now is None or now.create_revision != was.create_revision)
         }
-        if deleted:
-            recent = {path: at for path, at in self._deleted_at_ms.items() if at > now_ms - DAY_MS}
-            self._deleted_at_ms = recent | deleted
         for _, was, now in view.changes_since(self._followed, Tenant):
             if now is not None:
                 self._partitions[now.record.tenant] = partition_of(view, now.record.tenant)
@@ -189,7 +186,11 @@ class QueryLog(Collector):
     def _user_id(self, tenant: str, user: str, at_ms: int) -> str | None:
         """Return the user's ID as of `at_ms`, or None if the user has been deleted since then."""
         user_id = user_id_of(self._followed, tenant, user) or user_id_of(self.view(), tenant, user)
-        return None if at_ms <= self._deleted_at_ms.get(_origin(tenant, user), 0) else user_id
+        return None if self.was_deleted(tenant, user, at_ms) else user_id
+
+    def was_deleted(self, tenant: str, user: str, since_ms: int) -> bool:
+        """Return whether the user was deleted since a time. Another user can now have the name."""
+        return since_ms <= self._deleted_at_ms.get(_origin(tenant, user), 0)
 
     def _add(self, table: SystemTable, partition: Partition, row: Row, size: int) -> None:
         """Buffer a row, or count it as lost if the buffer is full.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from types import ModuleType
 from typing import Any, Final, NamedTuple, NoReturn
 
@@ -220,7 +221,8 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         reader: flight.MetadataRecordBatchReader,
         writer: flight.FlightMetadataWriter,
     ) -> None:
-        self._guard(context, lambda call: self._put(descriptor, reader, writer, call))
+        # The middleware runs before the descriptor is read, which the client can delay at will.
+        self._guard(context, partial(self._put, descriptor, reader, writer), is_delayed=True)
 
     def do_action(
         self, context: flight.ServerCallContext, action: flight.Action
@@ -347,14 +349,18 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         self,
         context: flight.ServerCallContext,
         work: Callable[[FlightCall], T],
+        *,
+        is_delayed: bool = False,
         **flags: bool,
     ) -> T:
         """Run `work` for a Flight call, and convert any exception to a Flight error.
 
-        `flags` are passed to `refusal`.
+        If `is_delayed`, the call is authenticated again. `flags` are passed to `refusal`.
         """
         self.gate.enter()
         try:
+            if is_delayed:
+                context.get_middleware(handshake.MIDDLEWARE).authenticate_again(self._authenticator)
             return work(self._new_call(context))
         except Exception as error:  # noqa: BLE001 - a traceback must never reach a client
             raised = logged_refusal(error, context, **flags)

@@ -55,6 +55,8 @@ class Backend:
         """Whether the session is between queries and has no open transaction."""
         self._is_repeatable = False
         """Whether the response to the current messages can be stored for repeated requests."""
+        self._has_waited = False
+        """Whether the current messages have run a query or written output. Both can take long."""
         self._described: tuple[Prepared, Portal] | None = None
         """The query without parameters that the previous message prepared, and its portal."""
 
@@ -94,16 +96,16 @@ class Backend:
         request = self._key_of(received)
         if (stored := self._repeat(received, request, table)) is not None:
             return stored
-        self._is_repeatable, has_executed = True, False
+        self._is_repeatable, self._has_waited = True, False
         for index, (kind, data) in enumerate(received):
             if self._awaits_sync and kind != b"S":
                 continue
             try:
                 # Permissions can have changed while the earlier messages were handled.
                 is_new = kind in b"QP" or (kind == b"B" and self._described is None)
-                if (index and is_new) or (has_executed and kind == b"E"):
+                if (index and is_new) or (self._has_waited and kind == b"E"):
                     self._runner.refresh()
-                has_executed |= kind == b"E"
+                self._has_waited |= kind == b"E"
                 with self._key:
                     self._dispatch(kind, Body(data))
             except OSError:
@@ -187,8 +189,8 @@ class Backend:
             is_last = number == len(statements)
             portal = self._runner.bind(statement, Parameters([], ()), as_of if is_last else "")
             try:
-                if portal.columns:
-                    self._send(messages.row_description(portal.columns))
+                if portal.columns:  # A write could block, and let the client delay the query.
+                    self._output += messages.row_description(portal.columns)
                 self._execute(portal, None)
             finally:
                 portal.close()
@@ -328,7 +330,7 @@ class Backend:
         self._output += data
         if len(self._output) >= _FLUSH_BYTES:
             output, self._output = self._output, bytearray()
-            self._is_repeatable = False
+            self._is_repeatable, self._has_waited = False, True
             self._key.link.write_rows(output)
 
 

@@ -10,7 +10,9 @@ import pytest
 from gateway_world import World
 from http_world import add_user, client_of
 
+from accel_dask.metastore.records import delete_record
 from accel_dask.model.access.roles import Grant
+from accel_dask.model.tenant import user_path
 
 
 def statements(client: httpx.Client, fields: str = "") -> list[str]:
@@ -41,6 +43,20 @@ def test_users_see_only_the_receipts_that_they_may(world: World, client: httpx.C
     assert statements(client) == [of_ann, as_ann, own]
     assert statements(client, "limit=1") == [of_ann]
     assert statements(client, "mine=true") == statements(client, "request=my-query-1") == [own]
+
+
+def test_new_user_does_not_see_the_receipts_of_a_deleted_namesake(
+    world: World, client: httpx.Client
+) -> None:
+    old, new = "SELECT min(id) FROM flights", "SELECT max(id) FROM flights"
+    with client_of(world.url, add_user(world, "ann", "reader")) as ann:
+        ann.post("/v1/query", json={"sql": old})
+        delete_record(world.store, user_path("ann"))
+        world.wait_applied()
+        add_user(world, "ann", "reader")
+        ann.post("/v1/query", json={"sql": new})
+        assert statements(ann) == [new]
+    assert statements(client) == [new, old]
 
 
 def test_receipts_of_other_processes_are_included(
