@@ -67,7 +67,7 @@ from accel_dask.query_planner.route import route, shard_reads
 from accel_dask.query_planner.sharing.tiles import TileCompiler
 from accel_dask.query_planner.verdict import Estimator
 from accel_dask.sql.bind.columns import may_read
-from accel_dask.sql.bind.resolve import parameter_types, resolve
+from accel_dask.sql.bind.resolve import parameter_types, required_types, resolve
 from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.cache import LockProvider, Memo
@@ -179,6 +179,7 @@ class CompiledQuery:
         self._tables_by_dataset = [tables[dataset] for dataset in sorted(tables)]
         self.parameters: Final = parameter_types(names) if names.parsed.marks else ()
         """See `QueryPlan.parameters`."""
+        self.required_types: Final = required_types(names) if names.parsed.marks else ()
         self.assumptions: Final = names.parsed.assumptions
         self.stored_times: frozenset[int] | None = None
         """The times in rollups that were not made parameters, if the statement has any times."""

@@ -12,7 +12,6 @@ from msgspec import structs
 
 from accel_dask.errors import LimitExceeded, RoutingError, UnsupportedQuery
 from accel_dask.query_planner.compiled import CompiledQuery
-from accel_dask.sql.types import Type
 from accel_dask.wire.arrow_types import arrow_type
 from flightsql_gateway.pipeline.local import evaluate_locally
 from flightsql_gateway.pipeline.planning import Planner
@@ -47,7 +46,7 @@ class Descriptions:
         self._schemas = WeakKeyDictionary[CompiledQuery, pa.Schema]()
 
     def describe(self, query: Query, is_cancelled: Callable[[], bool]) -> Description:
-        """Describe `query`. A parameter without a value is taken to be NULL, unless it is a time.
+        """Describe `query`. A parameter without a value is taken to be NULL, if DuckDB allows it.
 
         The schema is kept with the query's compilation, so it serves all of the tile's filters and
         values, in every epoch that has the same columns. An error that depends on those is reported
@@ -69,7 +68,7 @@ class Descriptions:
                 described = structs.replace(described, is_unbound=bool(compiled.parameters))
                 if (schema := self._known_schema(described, compiled, is_cancelled)) is not None:
                     return Description(schema, compiled.parameters)
-                described = structs.replace(described, parameters=_samples(compiled.parameters))
+                described = structs.replace(described, parameters=_samples(compiled.required_types))
         with self._run(described, is_cancelled) as result:
             for _ in result.batches():
                 pass
@@ -89,12 +88,12 @@ class Descriptions:
 
 
 def _samples(types: Sequence[str]) -> bytes:
-    """Return an Arrow stream with a value for each time in `types`, and NULL for the others.
+    """Return an Arrow stream with a value of each of `types`, or nothing if all are empty.
 
-    DuckDB cannot choose among the overloads of a function for NULL. Without a time, return nothing.
+    An empty type gets NULL.
     """
-    row = [pa.array([0], arrow_type(x)) if Type.of(x).is_time else pa.nulls(1) for x in types]
-    if all(column.null_count for column in row):
+    if not any(types):
         return b""
+    row = [pa.array([0], arrow_type(name)) if name else pa.nulls(1) for name in types]
     batch = pa.record_batch(row, names=[f"p{n}" for n in range(len(row))])
     return bytes(batch.schema.serialize()) + bytes(batch.serialize())

@@ -18,11 +18,14 @@ from accel_dask.sql.functions.table import EXTRACTIONS, TIME_PARTS, TRUNCATIONS,
 from accel_dask.sql.nodes import outermost
 from accel_dask.sql.printers.duckdb import placeholders
 from accel_dask.sql.tree import CATALOG, ParsedQuery, TableReference, called, span_of
-from accel_dask.sql.types import INTERVAL, TIMESTAMP, UNKNOWN
+from accel_dask.sql.types import DOUBLE, INTERVAL, TIMESTAMP, UNKNOWN
 
 _ROW_ID: Final = "rowid"
 _WITH_UNIT: Final = EXTRACTIONS | TRUNCATIONS | names_of("time_bucket")
 """The functions whose second argument is a time."""
+_QUANTILES: Final = names_of(
+    "approx_quantile", "percentile_cont", "percentile_disc", "quantile_cont", "quantile_disc"
+)
 
 
 def resolve(
@@ -62,19 +65,40 @@ def bound(
 def parameter_types(names: Names) -> tuple[str, ...]:
     """Return a type for each parameter, or '' where the type is unknown.
 
-    A parameter that is compared with a column gets that column's type. One that can only be a time,
-    as in `? + INTERVAL 1 DAY`, is a TIMESTAMP.
+    A parameter that is compared with a column gets that column's type. Any other gets the type from
+    `required_types`.
     """
     types = [""] * names.parsed.parameters
     for placeholder, number in placeholders(names.parsed):
         parent = placeholder.parent
         sides = [parent.this] if isinstance(parent, exp.Predicate) else []
         sides += [parent.expression] if isinstance(parent, exp.Binary) else []
-        default = TIMESTAMP if _is_time_operand(placeholder, names) else UNKNOWN
         types[number] = (
-            types[number] or next(filter(None, map(names.bindings.type_of, sides)), default).name
+            types[number] or next(filter(None, map(names.bindings.type_of, sides)), UNKNOWN).name
         )
+    return tuple(own or other for own, other in zip(types, required_types(names), strict=True))
+
+
+def required_types(names: Names) -> tuple[str, ...]:
+    """Return a type for each parameter that DuckDB cannot bind to NULL, and '' for the others.
+
+    These are the times in expressions such as `? + INTERVAL 1 DAY`, and the fractions of quantiles.
+    """
+    types = [""] * names.parsed.parameters
+    for placeholder, number in placeholders(names.parsed):
+        if _is_time_operand(placeholder, names):
+            types[number] = TIMESTAMP.name
+        elif _is_fraction(placeholder):
+            types[number] = DOUBLE.name
     return tuple(types)
+
+
+def _is_fraction(node: exp.Expr) -> bool:
+    node = outermost(node, exp.Paren, exp.Cast, exp.Array)
+    call = node.parent
+    if call is None or called(call) not in _QUANTILES:
+        return False
+    return [*call.iter_expressions()][-1] is node
 
 
 def _is_time_operand(node: exp.Expr, names: Names) -> bool:

@@ -427,7 +427,8 @@ def _is_opaque(node: exp.Expr) -> bool:
         return changes or not isinstance(owner, exp.Select | exp.Count)
     if isinstance(node, exp.WindowSpec):  # The bounds of a RANGE frame can be intervals.
         bounds = (node.args.get("start"), node.args.get("end"))
-        return folded(node.text("kind")) == "range" and any(isinstance(b, exp.Expr) for b in bounds)
+        has_interval = any(isinstance(one, exp.Expr) and not one.is_number for one in bounds)
+        return folded(node.text("kind")) == "range" and has_interval
     return (
         isinstance(node, _OPAQUE)
         or (isinstance(node, exp.TableAlias) and bool(node.columns))

@@ -40,7 +40,9 @@ _BEFORE_OPERANDS: Final = frozenset([
     _T.PARTITION_BY, _T.SELECT, _T.THEN, _T.WHEN, _T.WHERE, _T.WITH, *_OPERATORS, _T.DASH, _T.PLUS,
 ])  # fmt: skip
 
-_BEGIN_FRAMES: Final = frozenset([_T.BETWEEN, _T.INTERVAL, _T.L_PAREN, _T.NUMBER, _T.VAR])
+_BEGIN_FRAMES: Final = frozenset(
+    [_T.BETWEEN, _T.INTERVAL, _T.L_PAREN, _T.NUMBER, _T.PARAMETER, _T.PLACEHOLDER, _T.VAR]
+)
 
 _Rule = Callable[[TokenType | None, TokenType | None], bool]
 """A function that decides whether a word is a name, given the tokens before and after it."""

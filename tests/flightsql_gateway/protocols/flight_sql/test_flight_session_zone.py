@@ -38,6 +38,7 @@ SUPPORTED = [
     "SELECT id FROM events WHERE ts >= '2024-03-10' AND id IN (1, 30, 90)",
     "SELECT id FROM events WHERE ts >= '2024-03-30 01:00:00' AND id IN (2, 80, 81, 82, 99)",
     "SELECT ts::DATE, CAST(ts AS TIMESTAMP), date(ts) AS a FROM events",
+    "SELECT id, min(id) OVER (ORDER BY id RANGE BETWEEN 2 PRECEDING AND 1 FOLLOWING) FROM events",
     "SELECT wall::TIMESTAMPTZ, d::TIMESTAMPTZ, date_trunc('minute', ts) FROM events",
     "SELECT year(ts), dayname(ts), extract(dow FROM ts), date_part('day', ts) FROM events",
     "SELECT epoch(ts), epoch_ms(ts), strftime(ts, '%d %H:%M'), hour(to_timestamp(id)) FROM events",

@@ -263,3 +263,24 @@ def test_other_arguments_of_time_functions_are_not_times(site: AccessSite) -> No
     sql = "SELECT date_diff(?, wall, sold), date_trunc(?, wall), id + ? FROM sales"
     with cursor_of(site) as cursor:
         assert cursor.adbc_prepare(sql).types == [pa.string()] * 3
+
+
+@pytest.mark.parametrize(
+    ("sql", "values"),
+    [
+        ("SELECT count(*) FROM sales WHERE wall >= $1 AND wall < $1 + INTERVAL 1 DAY", [DAY]),
+        ("SELECT count(*) FROM sales WHERE sold IN ?", [[DAY]]),
+        ("SELECT count(*) FROM sales WHERE length($1) = 0 OR sold >= $1", ["2025-03-25"]),
+        ("SELECT count(*) / ($2 - $1 + 1) FROM sales WHERE wall BETWEEN $1 AND $2", [DAY, DAY]),
+        ("SELECT quantile_cont(store, ?), quantile_disc(id, [?, 0.1]) FROM sales", [0.9, 0.5]),
+        ("SELECT percentile_cont(?::DOUBLE) WITHIN GROUP (ORDER BY id) FROM sales", [0.25]),
+        ("SELECT sum(id) OVER (ORDER BY id RANGE ?::INT PRECEDING) FROM sales ORDER BY id", [2]),
+        ("SELECT sum(id) OVER (ORDER BY id RANGE $1::INT PRECEDING) FROM sales ORDER BY id", [2]),
+    ],
+)
+def test_statement_is_prepared_before_its_values_are_known(
+    site: AccessSite, engine: duckdb.DuckDBPyConnection, sql: str, values: list[Any]
+) -> None:
+    with cursor_of(site) as cursor:
+        cursor.execute(sql, values)
+        assert cursor.fetchall() == engine.execute(sql, values).fetchall()

@@ -225,8 +225,10 @@ class SelectWriter:
                 at = self._position(node)
                 value = self._outputs[at - 1].value if at else self._expressions.value(node)
                 self.needs_opaque_values |= bool(sortable(value).estimate or value.nested)
-                if at and value.is_constant and has_grouping_sets(self._node):
-                    # DuckDB would take every equal constant for this key, which can be NULL.
+                # DuckDB would take every equal constant for a constant key.
+                if value.is_constant and not has_grouping_sets(self._node):
+                    return Sql("coalesce(0)")
+                if value.is_constant and at:  # The output is NULL in some groups.
                     typed = self._typed(value)
                     value = Value(Sql("coalesce({})", typed.sql), typed.type)
                     self._outputs[at - 1] = self._outputs[at - 1]._replace(value=value)
