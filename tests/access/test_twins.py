@@ -42,7 +42,8 @@ from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.sharing import pages
 
-pytestmark = pytest.mark.property
+# The first test also pays for the fixture, which takes more than a minute on a slow machine.
+pytestmark = [pytest.mark.property, pytest.mark.timeout(600)]
 
 SEED = int(os.environ.get("ACCEL_TWINS_SEED", "1"))
 REWRITES = {
@@ -238,7 +239,6 @@ def test_twins_agree_on_a_sample(twins: Twins) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 def test_twins_agree_on_a_larger_sample(twins: Twins) -> None:
     assert_twins_agree(
         compare(twins, generated(range(SAMPLE.stop, SAMPLE.stop + sample_size(1000))))

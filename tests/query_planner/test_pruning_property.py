@@ -27,7 +27,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.shards import prune_shards
 from accel_dask.sql.frontends.duckdb.ctes import find_ctes
 
-pytestmark = pytest.mark.property
+pytestmark = [pytest.mark.property, pytest.mark.timeout(600)]
 
 WORLDS = 40
 COLUMNS = {
