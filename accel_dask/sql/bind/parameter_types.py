@@ -7,9 +7,8 @@ value of another type is still accepted, because DuckDB binds the statement agai
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from itertools import chain, islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from sqlglot import exp
 
@@ -41,25 +40,40 @@ _QUANTILES: Final = names_of(
 )
 _ARITHMETIC: Final = (exp.Add, exp.Sub, exp.Mul, exp.Div, exp.IntDiv, exp.Mod)
 _FRACTIONAL_UNITS: Final = frozenset(["SECOND", "SECONDS", "MILLISECOND", "MILLISECONDS"])
-_DAY: Final = replace(DATE)
-_DAYS: Final = replace(INTEGER)
-"""The operands of date arithmetic, which accepts no wider types. They are compared by identity."""
+
+
+class _Expected(NamedTuple):
+    """The type that an operation expects of an operand.
+
+    A number type without a name is only a default, which any named type replaces.
+    """
+
+    type: Type
+    is_required: bool = False
+    """Whether the operation also rejects wider types, as date arithmetic does."""
+
+
+_NOTHING: Final = _Expected(UNKNOWN)
+_DAY: Final = _Expected(DATE, is_required=True)
+_DAYS: Final = _Expected(INTEGER, is_required=True)
 
 
 def parameter_types(names: Names) -> tuple[str, ...]:
     """Return the name of a type for each parameter, or '' where the type is unknown."""
     expected = _Expectations(names)
-    uses: list[list[Type]] = [[] for _ in range(names.parsed.parameters)]
+    uses: list[list[_Expected]] = [[] for _ in range(names.parsed.parameters)]
     for placeholder, number in placeholders(names.parsed):
-        if found := expected.of(placeholder):
+        if (found := expected.of(placeholder)).type:
             uses[number].append(found)
     return tuple(_declared(found).name for found in uses)
 
 
-def _declared(uses: Sequence[Type]) -> Type:
+def _declared(uses: Sequence[_Expected]) -> Type:
     """Return a type that suits all uses of one parameter."""
-    required = [kind for kind in (_DAY, _DAYS) if any(one is kind for one in uses)]
-    kinds = required[:1] or [one for one in uses if one.name] or uses or [UNKNOWN]
+    for required in (_DAY, _DAYS):
+        if required in uses:
+            return required.type
+    kinds = [one.type for one in uses if one.type.name] or [one.type for one in uses] or [UNKNOWN]
     found = common_type(kinds) or kinds[0]
     if found.is_number and not found.name:
         return BIGINT if found.kind is Kind.INTEGER else DOUBLE
@@ -68,15 +82,15 @@ def _declared(uses: Sequence[Type]) -> Type:
 
 
 class _Expectations:
-    """What operations expect of their operands. A number type without a name is only a default."""
+    """What the operations of one statement expect of their operands."""
 
     def __init__(self, names: Names) -> None:
         self._names = names
         # Results are stored by node ID, because one IN list or sum can have many parameters.
-        self._expected: dict[int, Type] = {}
+        self._expected: dict[int, _Expected] = {}
         self._operands: dict[int, Type] = {}
 
-    def of(self, node: exp.Expr) -> Type:
+    def of(self, node: exp.Expr) -> _Expected:
         """Return the type that the parent of `node` expects it to have."""
         pending: list[exp.Expr] = []
         above: exp.Expr | None = node
@@ -87,28 +101,28 @@ class _Expectations:
             self._expected[id(one)] = self._infer(one)
         return self._expected[id(node)]
 
-    def _infer(self, node: exp.Expr) -> Type:  # noqa: PLR0911 - one case per kind of node
+    def _infer(self, node: exp.Expr) -> _Expected:  # noqa: PLR0911 - one case per kind of node
         match parent := node.parent:
             case None:
-                return UNKNOWN
+                return _NOTHING
             case exp.Paren():
                 return self.of(parent)
             case exp.Cast():
-                return self._names.type_of(parent)
+                return _Expected(self._names.type_of(parent))
             case exp.Limit() | exp.Offset() | exp.Fetch() | exp.Interval():
-                return DOUBLE if _takes_fractions(parent) else BIGINT
+                return _Expected(DOUBLE if _takes_fractions(parent) else BIGINT)
             case exp.Connector() | exp.Not() | exp.Where() | exp.Having():
-                return BOOLEAN
+                return _Expected(BOOLEAN)
             case exp.In() if parent.args.get("field"):  # One operand is a list or a string.
-                return UNKNOWN
+                return _NOTHING
             case exp.Predicate() if not isinstance(parent, exp.Func):
-                return self._type_of_operands(parent)
+                return _Expected(self._type_of_operands(parent))
             case exp.Coalesce() | exp.Greatest() | exp.Least() | exp.Nullif():
                 return _preferred(self._type_of_operands(parent), self.of(parent))
             case _ if isinstance(parent, _ARITHMETIC):
                 return self._of_operand(node, parent)
             case _:
-                return _of_argument(node, parent)
+                return _Expected(_of_argument(node, parent))
 
     def _type_of_operands(self, operation: exp.Expr) -> Type:
         """Return the first type with a name among the operands, or else a number type."""
@@ -124,34 +138,35 @@ class _Expectations:
         found = self._names.type_of(operand).plain
         return Type("", found.kind) if operand.unnest().is_number else found
 
-    def _of_operand(self, node: exp.Expr, operation: exp.Expr) -> Type:
+    def _of_operand(self, node: exp.Expr, operation: exp.Expr) -> _Expected:
         other, result = self._type_of_operands(operation), self.of(operation)
         if isinstance(operation, exp.Mul | exp.Div):
             # A product is never a date, so in `day - 7 * ?` it is a number of days.
-            return _DAYS if other != INTERVAL and (result is _DAYS or result == DATE) else NUMBER
+            is_days = other != INTERVAL and (result == _DAYS or result.type == DATE)
+            return _DAYS if is_days else _Expected(NUMBER)
         is_addition = isinstance(operation, exp.Add)
         if is_addition or (isinstance(operation, exp.Sub) and node is operation.this):
             if other == INTERVAL:
-                return TIMESTAMP
-            if other.is_number and result.is_time:
+                return _Expected(TIMESTAMP)
+            if other.is_number and result.type.is_time:
                 return _DAY
-        if other.is_time and (is_addition or result.is_time):
-            return _DAYS if other == DATE else INTERVAL
+        if other.is_time and (is_addition or result.type.is_time):
+            return _DAYS if other == DATE else _Expected(INTERVAL)
         found = _preferred(other, result)
-        if found.name in INTEGERS and found is not _DAYS:
-            return BIGINT
-        return _DAY if found == DATE else found
+        if found.type.name in INTEGERS and not found.is_required:
+            return _Expected(BIGINT)
+        return _DAY if found.type == DATE else found
 
 
-def _preferred(operands: Type, result: Type) -> Type:
+def _preferred(operands: Type, result: _Expected) -> _Expected:
     """Return the type of an operation's other operands, unless that of its result says more."""
-    if result is _DAYS:
-        return result if operands.is_number or not operands else operands
-    if operands.name or operands.kind is Kind.FLOAT or not result.is_number:
-        return operands
-    if result.kind is Kind.INTEGER:
-        return operands if operands.kind is Kind.DECIMAL else BIGINT
-    return result if result.kind is Kind.DECIMAL else NUMBER
+    if result == _DAYS:
+        return result if operands.is_number or not operands else _Expected(operands)
+    if operands.name or operands.kind is Kind.FLOAT or not result.type.is_number:
+        return _Expected(operands)
+    if result.type.kind is Kind.INTEGER:
+        return _Expected(operands if operands.kind is Kind.DECIMAL else BIGINT)
+    return result if result.type.kind is Kind.DECIMAL else _Expected(NUMBER)
 
 
 def _takes_fractions(clause: exp.Expr) -> bool:
