@@ -1,4 +1,4 @@
-"""DuckDB evaluates each condition that counts as leakproof on extreme values without an error."""
+"""DuckDB evaluates each expression that counts as leakproof on extreme values without an error."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from accel_dask.access.leakproof import Conditions
 from accel_dask.access.relations import dataset_relation, names_of, parse_definition
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.sql.functions.records import Accumulation
+from accel_dask.sql.functions.table import FUNCTIONS
 from accel_dask.sql.nodes import conjuncts_of
 
 ACME = TenantId("acme")
@@ -83,6 +85,15 @@ FAMILIES = {
         ],
     ),
 }  # fmt: skip
+VALUES = {
+    **{kind: values for types, _, _ in FAMILIES.values() for kind, values in types.items()},
+    "INTEGER": ["-1", "0", str(2**31 - 1)],
+    "BOOLEAN": ["true", "false"],
+    "BLOB": ["", "\\xFF"],
+    "INTERVAL": ["2147483647 months", "-2147483647 days", "2562047788 hours"],
+}
+FAIL_WHEN_FINALIZED = {"kurtosis", "kurtosis_pop", "mad", "skewness"}
+"""Only the groups of visible rows are finalized, so such an error reveals nothing."""
 
 
 def conditions(operand: str, others: list[str], *, are_strings: bool) -> Iterator[str]:
@@ -129,4 +140,31 @@ def test_leakproof_condition_does_not_fail(family: str) -> None:
         database.execute(f"CREATE TABLE t AS SELECT {', '.join(lists)}", parameters)
         batches = (accepted[at : at + 32] for at in range(0, len(accepted), 32))
         failed = [failure for batch in batches for failure in errors(database, batch)]
+        assert not failed, "\n".join(map(str, failed))
+
+
+def claims(kind: str) -> Iterator[str]:
+    """Yield the calls on a column `x` that cannot fail according to the function table."""
+    for name, row in FUNCTIONS.items():
+        if kind in map(str, row.leakproof):
+            yield f"{name}(x)"
+        if row.accumulation is Accumulation.INFALLIBLE:
+            call = f"{name}({', '.join('x' * row.arity)})"
+            yield f"{call} EXPORT_STATE" if name in FAIL_WHEN_FINALIZED else call
+
+
+def test_every_leakproof_type_has_extreme_values() -> None:
+    assert {str(kind) for row in FUNCTIONS.values() for kind in row.leakproof} <= VALUES.keys()
+
+
+@pytest.mark.parametrize("kind", VALUES)
+def test_function_that_is_declared_safe_does_not_fail(kind: str) -> None:
+    with closing(duckdb.connect(config={"threads": 1})) as database:
+        database.execute("SET TimeZone = 'UTC'")
+        rows = f"SELECT unnest(?::VARCHAR[])::{kind} AS x FROM range(3)"
+        database.execute(f"CREATE TABLE t AS {rows}", [VALUES[kind]])
+        # Python cannot represent some of the results.
+        failed = [
+            failure for call in claims(kind) for failure in errors(database, [f"hash({call})"])
+        ]
         assert not failed, "\n".join(map(str, failed))
