@@ -34,7 +34,9 @@ class _Bound(NamedTuple):
     limit: Limit
 
 
-def period_edits(text: SplicedText, names: Names, placeholders: Placeholders) -> Iterator[Edit]:
+def period_literal_edits(
+    text: SplicedText, names: Names, placeholders: Placeholders
+) -> Iterator[Edit]:
     """Yield edits that print a period in WHERE as `column >= start AND column < end`."""
     select = names.parsed.tree
     where = select.args.get("where") if isinstance(select, exp.Select) else None

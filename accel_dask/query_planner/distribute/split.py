@@ -14,7 +14,7 @@ from accel_dask.errors import QueryError
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.query_planner.distribute.period_literals import period_edits
+from accel_dask.query_planner.distribute.period_literals import period_literal_edits
 from accel_dask.query_planner.distribute.ranges import range_edits
 from accel_dask.query_planner.distribute.sorts import sort_edits
 from accel_dask.query_planner.distribute.spread import SpreadQuery
@@ -189,7 +189,7 @@ def _local_template(
     text.edits.extend([*guards, *name_preserving_edits(parsed, [*prefixes, *guards, *ties])])
     text.edits.extend([*range_edits(text, names, placeholders)])
     text.edits.extend([*sort_edits(text, names, placeholders)])
-    text.edits.extend([*period_edits(text, names, placeholders)])
+    text.edits.extend([*period_literal_edits(text, names, placeholders)])
     if ties:
         text.edits.extend([*ties, *first_rows_edits(text, names, placeholders)])
     return placeholders.template(text.all(moves(text) if moves else ()))
