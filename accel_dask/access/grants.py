@@ -129,7 +129,7 @@ class _Expression:
         self.keywords, self.lists_labels = value_keywords(parsed), bool(casts.types)
         self.may_read_clock = may_read_clock(parsed)
         operands = casts.added_to([*self._claim_edits(casts)])
-        prefixes = self._names.own_prefixes(SplicedText(parsed, ()), table.id.tenant)
+        prefixes = self._names.own_prefixes(SplicedText(parsed), table.id.tenant)
         self._text = SplicedText(parsed, [*tables, *prefixes, *self._column_edits(), *operands])
         self._conditions = Conditions(
             self._names,
@@ -192,7 +192,7 @@ class _Expression:
         A name that cannot be resolved raises an error. Otherwise, once this expression was inserted
         into a user's statement, the name could refer to a column of that statement.
         """
-        bindings, text = self._names.bindings, SplicedText(self._parsed, ())
+        bindings, text = self._names.bindings, SplicedText(self._parsed)
         for node_id, (column, scope) in bindings.columns.items():
             key, last = scope.find(column), column.parts[-1]
             if key is None and (field := scope.field_of(column)) is not None:

@@ -50,7 +50,7 @@ from accel_dask.sql.compose import (
 from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.lexer.fingerprint import DUCKDB
 from accel_dask.sql.nodes import clauses_of, conjuncts_of
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, placeholders, table_edit
+from accel_dask.sql.printers.duckdb import SplicedText, placeholders, table_edit
 from accel_dask.sql.rewrites.enum_order import enum_casts
 from accel_dask.sql.rewrites.inlining import where_edits
 from accel_dask.sql.tree import Edit, ParsedQuery, called
@@ -187,7 +187,7 @@ class _Rewriter:
         )
         self._casts = enum_casts(self._names)
         self._literals = list(literals)
-        operands = self._casts.added_to([*numbered_marks(parsed), *self._literals])
+        operands = self._casts.added_to(self._literals)
         self._text = SplicedText(parsed, [*parsed.edits, *operands])
 
     def rewritten(self, has_long_list: bool) -> Rewritten:

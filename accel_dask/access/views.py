@@ -136,7 +136,7 @@ def _closed(
 def _alias_edits(names: Names, outer: Set[str]) -> Iterator[Edit]:
     """Yield edits that replace the aliases `outer` in QUALIFY and WINDOW with their expressions."""
     selects = [one for one in names.parsed.find_all(exp.Select) if one.args.get("qualify")]
-    text = SplicedText(names.parsed, ())
+    text = SplicedText(names.parsed)
     for select in selects:
         scope = SelectScope(select, names)
         # With several SELECTs, a name can be an alias in one and an unknown column in another.
@@ -189,7 +189,7 @@ def _selection(
 
     Return None if the view does anything other than join, filter and project.
     """
-    select, text = names.parsed.tree, SplicedText(names.parsed, ())
+    select, text = names.parsed.tree, SplicedText(names.parsed)
     if not isinstance(select, exp.Select) or len(names.parsed.find_all(exp.Query)) > 1:
         return None
     scope, joins = SelectScope(select, names), select.args.get("joins") or ()

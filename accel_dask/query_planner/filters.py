@@ -198,7 +198,7 @@ def filter_of(names: Names) -> Filter | None:
     is_simple = all(is_simple_in_filter(node) or id(node) in skipped for node in parsed.nodes)
     if not is_simple or parsed.edits or parsed.marks:
         return None
-    text, tables, columns = SplicedText(parsed, ()), list(names.scans.values()), []
+    text, tables, columns = SplicedText(parsed), list(names.scans.values()), []
     for node in condition.find_all(exp.Column):
         found = _column_of(node, select, names)
         if (

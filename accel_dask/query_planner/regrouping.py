@@ -42,7 +42,7 @@ from accel_dask.sql.nodes import (
     opaque_part,
     unparenthesized,
 )
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.inlining import (
     body_of,
     outer_sort_keys,
@@ -106,7 +106,7 @@ def merged_aggregates(select: exp.Select, node: exp.Expr, names: Names) -> list[
             if id(column) not in merged and id(column) not in names.bindings.item_names:
                 position = groups.position(column)
                 require(scope.is_alias(column) if position is None else position in groups.key_at)
-    edits += list(name_edits(select, edits, numbered_text(names.parsed), names))
+    edits += list(name_edits(select, edits, SplicedText(names.parsed), names))
     return [*edits, replacing(body, groups.rows(values))]
 
 
@@ -114,7 +114,7 @@ class _Groups:
     """A subquery with GROUP BY or DISTINCT. Its columns are identified by their positions."""
 
     def __init__(self, body: exp.Select, node: exp.Expr, names: Names) -> None:
-        self._body, self._names, self._text = body, names, numbered_text(names.parsed)
+        self._body, self._names, self._text = body, names, SplicedText(names.parsed)
         self._source = names.bindings.sources[id(node)]
         scope, owner, output = SelectScope(body, names), body.parent, self._source.output
         require(not clauses_of(body, "with_", "having", "limit", "offset"))
@@ -250,7 +250,7 @@ def joined_list(select: exp.Select, node: exp.Expr, names: Names) -> list[Edit]:
     calls = [one for one in parsed.find_all(exp.Explode) if one.parent_select is body]
     if body is None or len(calls) != 1 or not isinstance(item := calls[0].parent, exp.Alias):
         raise Unsafe
-    source, name, text = names.bindings.sources[id(node)], folded(item.alias), numbered_text(parsed)
+    source, name, text = names.bindings.sources[id(node)], folded(item.alias), SplicedText(parsed)
     require(isinstance(node.parent, exp.From) and has_only(calls[0], "this"))
     require(has_only(body, "expressions", "from_", "joins", "where") and item.parent is body)
     require(not isinstance(body.parent, exp.CTE) or references(body.parent, parsed) == 1)
@@ -281,7 +281,7 @@ def aggregated_branches(select: exp.Select, node: exp.Expr, names: Names) -> lis
     union = query_of(node)
     if not isinstance(union, exp.Union):
         raise Unsafe
-    text, scope = numbered_text(names.parsed), SelectScope(select, names)
+    text, scope = SplicedText(names.parsed), SelectScope(select, names)
     source, members = names.bindings.sources[id(node)], names.bindings.scopes[id(select)].members
     # An outer join would add its rows of NULLs once for each branch.
     require(any(one.source is source and one.is_certain for one in members))
@@ -352,7 +352,7 @@ def _grouping_keys(scope: SelectScope) -> list[exp.Expr]:
     require(not opaque_part(select) and not is_part_of_name(select))
     require(all(id(key) in item_names for key in outer_sort_keys(select)))
     try:
-        return BlockReader(numbered_text(scope.names.parsed), scope.names).grouping_keys(scope)
+        return BlockReader(SplicedText(scope.names.parsed), scope.names).grouping_keys(scope)
     except NotMergeable:
         raise Unsafe from None
 

@@ -60,9 +60,6 @@ def counted_series(
 def guard_edits(series: Sequence[Series], text: SplicedText) -> list[Edit]:
     """Return edits that check the length of a series at run time if its bounds are not constant.
 
-    The check repeats the arguments of the call. The parameters in `text` must therefore be written
-    as `$1`, `$2` and so on, because repeating a `?` would add a parameter.
-
     Raises:
         UnsupportedQuery: If the parser did not record the position of a call.
     """

@@ -132,7 +132,7 @@ class Edit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParameterMark:
-    """A `?` or `$1` in `ParsedQuery.text`."""
+    """A parameter such as `$1` in `ParsedQuery.text`."""
 
     start: int
     end: int
@@ -195,7 +195,7 @@ class TreeOwner:
 class ParsedQuery:
     """A parsed statement that the SQL gate has checked and accepted.
 
-    `text` is the user's SQL text without comments.
+    `text` is the user's SQL text without comments, and with `$1`, `$2` and so on instead of `?`.
     """
 
     text: str

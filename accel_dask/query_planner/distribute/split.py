@@ -33,7 +33,6 @@ from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.printers.duckdb import (
     SplicedText,
-    numbered_marks,
     restore_parameters,
     table_edit,
 )
@@ -106,7 +105,7 @@ class Printer:
         self, scans: Sequence[Scan], series: Sequence[Series], context: PlanContext
     ) -> Template:
         names, rollups = self._names, self._rollups
-        prefixes = names.own_prefixes(SplicedText(names.parsed, ()), context.tenant)
+        prefixes = names.own_prefixes(SplicedText(names.parsed), context.tenant)
         others = [*names.parsed.edits, *prefixes] if self._edits else []
         if series or overlap(self._edits, others):
             names, rollups = self.rebound(scans, context), {}
@@ -182,8 +181,6 @@ def _local_template(
     text = SplicedText(parsed, [*parsed.edits, *tables])
     prefixes = [*names.own_prefixes(text, tenant)]
     text.edits.extend(prefixes)
-    if rollups or moves or any(one.refusal for one in series):
-        text.edits.extend(numbered_marks(parsed))
     guards = guard_edits(series, text)
     ties = [*tie_edits(text, names)]
     text.edits.extend([*guards, *name_preserving_edits(parsed, [*prefixes, *guards, *ties])])

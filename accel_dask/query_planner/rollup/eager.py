@@ -43,7 +43,7 @@ from accel_dask.sql.cache import LockProvider, Memo
 from accel_dask.sql.calls import calls_in, row_of
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.nodes import clauses_of, conditions_of, own_select
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.pull_up import Unsafe, require, required_span
 from accel_dask.sql.tree import Edit
 
@@ -134,7 +134,7 @@ def _rewrite(scan: Scan, names: Names) -> _Rewrite | None:
     select = own_select(scan.reference.node)
     assert select is not None
     try:
-        return _Match(select, scan, numbered_text(names.parsed), names).rewrite()
+        return _Match(select, scan, SplicedText(names.parsed), names).rewrite()
     except NoMatch, Unsafe, RecursionError:
         return None
     except Exception as error:  # The statement can run as it is, so it must not fail.

@@ -37,7 +37,7 @@ from accel_dask.sql.constants import truncated
 from accel_dask.sql.lexer.redaction import without_literals
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.nodes import own_select
-from accel_dask.sql.printers.duckdb import numbered_text
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import Edit, Values
 
 logger = logging.getLogger(__name__)
@@ -117,7 +117,7 @@ class RollupChooser:
 
     def __init__(self, names: Names) -> None:
         self._names = names
-        self._text = numbered_text(names.parsed)
+        self._text = SplicedText(names.parsed)
         self._selects = [own_select(table.node) for table in names.parsed.tables]
         self._matches = Memo[_Matched, list[_Match | Miss] | Miss](2 + 2 * len(self._selects))
         """For a table and its rollups, the match or the reason for rejecting each rollup."""

@@ -57,7 +57,7 @@ from accel_dask.sql.nodes import (
     own_select,
     unparenthesized,
 )
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.inlining import (
     Inputs,
     outer_sort_keys,
@@ -126,7 +126,7 @@ class Star:
         """Analyze the SELECT that reads the table with the index `fact`; see `star_of`."""
         self.fact: Final = fact
         self._names, self._scans = names, list(names.scans.values())
-        select, text = own_select(self._scans[fact].reference.node), SplicedText(names.parsed, ())
+        select, text = own_select(self._scans[fact].reference.node), SplicedText(names.parsed)
         if select is None or not names.bindings.is_complete:
             raise Unsafe
         semi_joins = {id(one.table): one for one in semi_joins_of(select, names)}
@@ -487,7 +487,7 @@ class Star:
                     for node in _columns_in([condition])
                     if (column := self._column(node))
                 ]
-                text = SplicedText(self._names.parsed, numbered_marks(self._names.parsed))
+                text = SplicedText(self._names.parsed)
                 yield Sql("({})", text.cut(*required_span(condition), edits))
 
     def _flag(self, table: int) -> str:
@@ -521,8 +521,7 @@ class Star:
             for node, column in self._uses(removed)
             if column[0] in removed or self._scope.resolve(node) == ("", folded(node.name))
         ]
-        marks = numbered_marks(names.parsed)
-        aliases = list(name_edits(select, edits, SplicedText(names.parsed, marks), names))
+        aliases = list(name_edits(select, edits, SplicedText(names.parsed), names))
         kept = [one for one in self._clauses if self._numbers.get(id(one.this)) not in removed]
         # The first remaining table loses its JOIN, so its conditions also move to WHERE.
         dropped = [one for one in self._clauses if not any(one is k for k in kept[1:])]
@@ -540,7 +539,7 @@ class Star:
                     edits.append(replacing(old, flag))
                 else:
                     flags.append(flag)
-        text = SplicedText(names.parsed, [*marks, *edits])
+        text = SplicedText(names.parsed, edits)
         source = self._from_edit(kept, removed, text)
         flags += [Sql("({})", text.cut(*required_span(c))) for c in moved if id(c) not in keys]
         outside = [edit for edit in edits if not source.start <= edit.start < source.end]

@@ -54,7 +54,7 @@ from accel_dask.sql.bind.scans import Scan
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.nodes import bare, clauses_of, own_select
-from accel_dask.sql.printers.duckdb import numbered_text
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.unique_counts import unique_counts
 from accel_dask.sql.types import Kind, Type
 
@@ -201,7 +201,7 @@ def _requirement(
     """
     select, dataset = own_select(scan.reference.node), scan.route.dataset_id
     assert select is not None
-    text = numbered_text(names.parsed)
+    text = SplicedText(names.parsed)
     try:
         match = _Requirements(select, scan, names, constants, measured)
         dimensions, measures = match.required(plain)
@@ -300,7 +300,7 @@ class _Requirements(RollupMatch):
         self, select: exp.Select, scan: Scan, names: Names, constants: Constants, measured: Set[str]
     ) -> None:
         self._measured = {*map(folded, measured)}
-        super().__init__(select, scan, numbered_text(names.parsed), names, constants)
+        super().__init__(select, scan, SplicedText(names.parsed), names, constants)
         self._uses: dict[str, _Uses] = {}
         self._expressions: dict[str, Expression] = {}
         self._tests: list[tuple[exp.Column, Expression]] = []

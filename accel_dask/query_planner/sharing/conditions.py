@@ -74,7 +74,7 @@ class WhereClause:
 
     def __init__(self, select: exp.Select, names: Names) -> None:
         """Divide the WHERE clause of `select`, or raise NotMergeable."""
-        self._names, self._text = names, SplicedText(names.parsed, ())
+        self._names, self._text = names, SplicedText(names.parsed)
         text = SplicedText(names.parsed, positional_edits(SelectScope(select, names), self._text))
         self._times, self._others = list[exp.Expr](), list[exp.Expr]()
         for node in conjunct_nodes(select, text):

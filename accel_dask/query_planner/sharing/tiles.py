@@ -62,7 +62,7 @@ from accel_dask.sql.frontends.duckdb.implicit_names import name_preserving_edits
 from accel_dask.sql.functions.table import GROUPING_FUNCTIONS
 from accel_dask.sql.log_privacy import without_text
 from accel_dask.sql.nodes import clauses_of, opaque_part
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks, table_edit
+from accel_dask.sql.printers.duckdb import SplicedText, table_edit
 from accel_dask.sql.templates import SqlTemplate
 
 log = logging.getLogger(__name__)
@@ -285,7 +285,7 @@ def _where_and_shape(names: Names) -> tuple[WhereClause, int] | None:
     """Return the WHERE clause and `Candidate.shape`, unless the statement is no tile."""
     if (select := grouping_select(names)) is None:
         return None
-    text, where = SplicedText(names.parsed, ()), select.args.get("where")
+    text, where = SplicedText(names.parsed), select.args.get("where")
     try:
         start, end = span_of(where, text) if where else (0, 0)
         rest = SqlTemplate.parse(text.text[:start] + text.text[end:])
@@ -298,7 +298,7 @@ def _scope_and_text(names: Names, tenant: TenantId) -> tuple[SelectScope, Splice
     parsed = names.parsed
     if (select := grouping_select(names)) is None:
         raise NotMergeable("the query does not aggregate")
-    text = SplicedText(parsed, [*parsed.edits, *numbered_marks(parsed)])
+    text = SplicedText(parsed, parsed.edits)
     prefixes = [*names.own_prefixes(text, tenant)]
     text.edits.extend([*prefixes, *name_preserving_edits(parsed, prefixes)])
     return SelectScope(select, names), text

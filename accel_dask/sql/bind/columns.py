@@ -36,7 +36,7 @@ class UsedColumns:
         A name that could not be resolved is marked with `_UNRESOLVED`. It may stand for a whole
         row, as in `SELECT t FROM t`.
         """
-        text = SplicedText(self._parsed, ())
+        text = SplicedText(self._parsed)
         seen: set[tuple[int, int] | None] = {None}
         references: dict[str, Counter[int]] = {}
         for column, joined in self._bindings.columns.values():

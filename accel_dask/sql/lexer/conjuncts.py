@@ -59,9 +59,11 @@ class Conjuncts:
         The aggregate makes the planner pull up the subqueries in FROM, as it does in a tile. The
         `true` separates their conditions from the conjunct.
 
-        Return None if the conjunct has no literal, as is usual for a join condition.
+        Return None if the conjunct has no literal, as is usual for a join condition, or if it might
+        have a parameter.
         """
-        return self._part(conjunct) if self._code.count("\0", *self.spans[conjunct]) else None
+        code = self._code[slice(*self.spans[conjunct])]
+        return self._part(conjunct) if "\0" in code and not {"?", "$"} & {*code} else None
 
     def without(self, runs: Sequence[tuple[int, int]]) -> Part:
         """Return the statement with a placeholder instead of each run of conjuncts."""

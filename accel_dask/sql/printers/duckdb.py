@@ -25,7 +25,7 @@ _MERGING: Final = re.compile(r"""[\w$\0]{2}|""|''|--""")
 class SplicedText:
     """A statement's SQL text together with the edits to apply to it."""
 
-    def __init__(self, parsed: ParsedQuery, edits: Iterable[Edit]) -> None:
+    def __init__(self, parsed: ParsedQuery, edits: Iterable[Edit] = ()) -> None:
         self.parsed: Final = parsed
         self.edits: Final = list(edits)
 
@@ -126,7 +126,7 @@ def _applied(text: str, edits: list[Edit], at: int) -> tuple[str, list[Replaceme
 
 
 def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:
-    """Return the syntax node and the 0-based number of each `?` or `$n` parameter.
+    """Return the syntax node and the 0-based number of each parameter.
 
     Return an empty list if the tree and the SQL text have different numbers of parameters.
     """
@@ -135,22 +135,6 @@ def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:
         return []
     nodes.sort(key=lambda node: node.meta.get(SPAN, (0,))[0])
     return [(node, mark.number) for node, mark in zip(nodes, parsed.marks, strict=True)]
-
-
-def numbered_marks(parsed: ParsedQuery) -> list[Edit]:
-    """Return edits that write every parameter as `$1`, `$2`, and so on.
-
-    Unlike `?`, a numbered parameter keeps its meaning if a rewrite drops or repeats some SQL text.
-    """
-    return [
-        Edit(start=mark.start, end=mark.end, replacement=f"${mark.number + 1}")
-        for mark in parsed.marks
-    ]
-
-
-def numbered_text(parsed: ParsedQuery) -> SplicedText:
-    """Return the text from which a rewrite can copy any part, any number of times."""
-    return SplicedText(parsed, numbered_marks(parsed))
 
 
 def parameter_edits(parsed: ParsedQuery) -> list[Edit]:

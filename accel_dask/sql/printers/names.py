@@ -248,8 +248,7 @@ class _Printer:
         """Print a leaf that keeps its spelling, such as `.5` or `Current_Date`."""
         span = node.meta_get(SPAN)
         _require(span and parameter_of(node) is None and not any(node.iter_expressions()))
-        marks = (f"${one.number + 1}" for one in self._parsed.marks if one.start == span[0])
-        return next(marks, self._parsed.text[slice(*span)])
+        return self._parsed.text[slice(*span)]
 
     def _negative(self, operand: exp.Expr) -> str:
         name, inner = self.name(operand), unparenthesized(operand)

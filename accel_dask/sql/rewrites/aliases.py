@@ -20,7 +20,7 @@ from accel_dask.sql.compose import Sql
 from accel_dask.sql.frontends.duckdb.implicit_names import is_part_of_name, is_window_part_of_name
 from accel_dask.sql.functions.table import SESSION_WORDS, UNREPEATABLE
 from accel_dask.sql.nodes import GROUPING_SETS, clauses_of, opaque_part, own_nodes
-from accel_dask.sql.printers.duckdb import numbered_text
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.rewrites.inlining import Inputs, may_be_key, outer_sort_keys
 from accel_dask.sql.rewrites.pull_up import (
     Unsafe,
@@ -51,7 +51,7 @@ def _edits(scope: SelectScope, names: Names, clause: str) -> list[Edit]:
     require(not opaque_part(select) and not is_part_of_name(select) and not may_be_key(select))
     if clause == "expressions":
         _check_items(scope, names)
-    text, inputs = numbered_text(names.parsed), Inputs(select, names)
+    text, inputs = SplicedText(names.parsed), Inputs(select, names)
     aliases = [folded(item.alias) for item in select.expressions]
     for part in clauses_of(select, "expressions", "where"):
         own = [*_replaced(part, values, scope, inputs)]

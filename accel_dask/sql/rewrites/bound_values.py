@@ -86,7 +86,7 @@ def with_replacements(parsed: ParsedQuery, replacements: Sequence[str]) -> str:
 def _edits(parsed: ParsedQuery, replacements: Sequence[str]) -> list[Edit]:
     edits = []
     for mark, sql in zip(parsed.marks, replacements, strict=True):
-        # Unlike `?`, a literal can merge with an adjacent token.
+        # A literal can merge with an adjacent token.
         neighbors = parsed.text[mark.start - 1], parsed.text[mark.end : mark.end + 1]
         spaced = sql if all(map(_SEPARATORS.__contains__, neighbors)) else Sql(" {} ", sql)
         edits.append(Edit(start=mark.start, end=mark.end, replacement=spaced))

@@ -59,7 +59,7 @@ def constant_edits(names: Names, examples: Values = ()) -> Iterator[Edit]:
         is_typed = kind in TIMES or (kind == "integer" and _has_parameter(value))
         old = span_of(node.this if node.arg_key == "query" else node)  # IN keeps its parentheses.
         if is_typed and old and (new := span_of(value)):
-            sql = Sql("({})", SplicedText(parsed, ()).cut(*new))
+            sql = Sql("({})", SplicedText(parsed).cut(*new))
             room -= len(sql)
             yield Edit(start=old[0], end=old[1], replacement=sql)
 

@@ -131,7 +131,7 @@ def _instants(names: Names, others: Sequence[Edit]) -> Iterator[Edit]:
     In `d > now()`, DuckDB would convert each row's value to the time zone, which is several times
     slower. Executors run in UTC, so the result is the same.
     """
-    text = SplicedText(names.parsed, ())
+    text = SplicedText(names.parsed)
     for comparison in names.parsed.find_all(*_COMPARISONS):
         operands = list(comparison.iter_expressions())
         instants = [one for one in operands if _is_instant(one, names)]

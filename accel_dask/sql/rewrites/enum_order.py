@@ -32,7 +32,7 @@ from accel_dask.sql.frontends.duckdb.parameters import rewritten
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_generated
 from accel_dask.sql.nodes import bare
-from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks, placeholders
+from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, placeholders
 from accel_dask.sql.tree import Edit, ParsedQuery
 from accel_dask.sql.types import UNKNOWN, Kind, Type
 
@@ -62,7 +62,7 @@ class EnumCasts:
         """
         operands = {(edit.start, edit.end): edit.replacement for edit in edits}
         casts = [edit for edit in edits if (edit.start, edit.end) not in self.types]
-        text = SplicedText(self.parsed, ())
+        text = SplicedText(self.parsed)
         for (start, end), kind in self.types.items():
             operand = operands.get((start, end)) or text.cut(start, end)
             casts.append(
@@ -111,7 +111,7 @@ def with_enum_order(
     casts = enum_casts(bound(parsed, routes))
     if not casts.depends_on_values:
         return None
-    edits = casts.added_to(numbered_marks(parsed))
+    edits = casts.added_to()
     try:
         return rewritten(parsed, [*edits, *name_preserving_edits(parsed, edits)], tenant, quota)
     except TextLimit as error:
@@ -170,7 +170,7 @@ class _Casts(Inference):
         return EnumCasts(self._parsed, types, self._depends_on_values)
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
-        text = SplicedText(self._parsed, ())
+        text = SplicedText(self._parsed)
         if isinstance(node, exp.Placeholder):
             marks = zip(placeholders(self._parsed), self._parsed.marks, strict=False)
             span = next(((m.start, m.end) for (found, _), m in marks if found is node), None)

@@ -51,7 +51,7 @@ def period_edits(names: Names) -> Iterator[Edit]:
     selects = parsed.find_all(exp.Select)
     if not (parsed.series or parsed.find_all(exp.Values)) and all(map(_has_from, selects)):
         return
-    ranges, text = RangeCompiler(names), SplicedText(parsed, ())
+    ranges, text = RangeCompiler(names), SplicedText(parsed)
     for select in filterfalse(must_keep_text, selects):
         for clause in clauses_of(select, "joins", "where"):
             for conjunct in conditions_of(clause):

@@ -29,7 +29,7 @@ from accel_dask.sql.nodes import (
     own_select,
     unparenthesized,
 )
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_marks
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.tree import HAS_COMMA, Edit, ParsedQuery, span_of
 
 CLAUSES: Final = (
@@ -102,7 +102,7 @@ def projection_of(
     """
     if not isinstance(select, exp.Select) or not _is_row_wise(select, names, with_subqueries):
         return None
-    edits = numbered_marks(names.parsed)
+    edits = list[Edit]()
     for column in own_nodes(select):
         if isinstance(column, exp.Column) and not (column.is_star and column.parent is select):
             known, span = names.bindings.columns.get(id(column)), span_of(column)

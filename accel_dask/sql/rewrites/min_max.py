@@ -49,7 +49,7 @@ def min_max_edits(names: Names, first: int) -> tuple[list[Edit], list[Extremum]]
     Raises:
         Unsafe: If the position of a node is unknown.
     """
-    scans, text = [*names.scans.values()], SplicedText(names.parsed, ())
+    scans, text = [*names.scans.values()], SplicedText(names.parsed)
     tables = [scan.reference.node for scan in scans]
     found = [_calls_over(table, names) for table in tables]
     read = {scan.route.dataset_id for scan, calls in zip(scans, found, strict=True) if not calls}

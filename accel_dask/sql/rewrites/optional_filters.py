@@ -128,7 +128,7 @@ def _switch(node: exp.Expr) -> Callable[[Values], bool | None]:
 
 
 def _rest(node: exp.Expr, parsed: ParsedQuery) -> str:
-    text, spans = SplicedText(parsed, ()), filter(None, map(span_of, _operands(node)[1]))
+    text, spans = SplicedText(parsed), filter(None, map(span_of, _operands(node)[1]))
     return Sql("({})", joined(" OR ", [text.cut(*span) for span in spans]))
 
 

@@ -40,7 +40,7 @@ from accel_dask.sql.nodes import (
     opaque_part,
     unparenthesized,
 )
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.rewrites.inlining import (
     CLAUSES,
@@ -130,7 +130,7 @@ def _hoisted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
     if clause is None or not isinstance(body.parent, exp.Subquery):
         return []
     parsed, own = names.parsed, {folded(cte.alias) for cte in clause.expressions}
-    text, inside = numbered_text(parsed), {*map(id, body.walk())}
+    text, inside = SplicedText(parsed), {*map(id, body.walk())}
     others = (one for one in parsed.find_all(exp.Table, exp.CTE) if id(one) not in inside)
     require(own.isdisjoint(folded(one.name or one.alias) for one in others))
     require(not clause.recursive and not (outer and outer.recursive) and names.is_closed(body))
@@ -165,7 +165,7 @@ def _unsorted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
     require(_ignores_order(select) and not is_part_of_name(select))
     require(not any(map(calls_in, body.expressions)))
     text, (start, end) = (
-        numbered_text(names.parsed),
+        SplicedText(names.parsed),
         required_span(body),
     )
     last = max(required_span(one)[1] for one in body.iter_expressions() if one is not order)
@@ -236,7 +236,7 @@ def _edits(
     select: exp.Select, node: exp.Expr, body: exp.Select, names: Names, repeats: bool
 ) -> list[Edit]:
     """Return the edits that pull up `body`, which is the source `node` of `select`."""
-    bindings, text = names.bindings, numbered_text(names.parsed)
+    bindings, text = names.bindings, SplicedText(names.parsed)
     scope, source = bindings.scopes[id(select)], bindings.sources[id(node)]
     joins, is_join = clauses_of(select, "joins"), bool(body.args.get("joins"))
     is_optional = not any(one.source is source and one.is_certain for one in scope.members)

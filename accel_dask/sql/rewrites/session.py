@@ -26,7 +26,7 @@ def session_edits(names: Names, tenant: TenantId) -> list[Edit]:
     parsed = names.parsed
     if SESSION_WORDS.isdisjoint(parsed.identifiers):
         return []
-    text = SplicedText(parsed, ())
+    text = SplicedText(parsed)
     edits = []
     for column in _session_references(parsed.tree, names):
         span = text.span(column.this)

@@ -205,7 +205,7 @@ class _Rewrite(Inference):
                 for node, number in placeholders(parsed)
             },
         )
-        self._text, self._zone, self._tree = SplicedText(parsed, ()), zone, parsed.tree
+        self._text, self._zone, self._tree = SplicedText(parsed), zone, parsed.tree
         self._conversions: list[_Conversion] = []
         self._used: set[str] = set()
         self._columns: dict[str, set[Type]] = {}

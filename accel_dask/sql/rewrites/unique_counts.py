@@ -51,7 +51,7 @@ def unique_counts(names: Names) -> Iterator[UniqueCount]:
     distinct = len(parsed.find_all(exp.Distinct))
     if not 0 < distinct <= _MAX_COUNTS or not RANDOM_FUNCTIONS.isdisjoint(parsed.calls):
         return
-    text = SplicedText(parsed, ())
+    text = SplicedText(parsed)
     for select in parsed.find_all(exp.Select):
         # DuckDB matches the sort keys of a UNION with the expressions of its branches.
         if any(id(key) not in names.bindings.item_names for key in outer_sort_keys(select)):

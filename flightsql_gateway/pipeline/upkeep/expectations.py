@@ -82,7 +82,7 @@ def expectation_of(
     open_items = _open_items(statement, [call for call in calls if not _is_exact(call, bound)])
     if open_items is None:
         return None
-    text = SplicedText(parsed, ())
+    text = SplicedText(parsed)
     end = text.span(statement.items[-1]) if open_items else None
     tolerances = {
         index: tolerance

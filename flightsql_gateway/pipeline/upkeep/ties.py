@@ -35,7 +35,7 @@ def tie_queries(names: Names) -> dict[int, str]:
 
     A choice has no query if its input depends on a CTE, an outer query or a parameter.
     """
-    text, found = SplicedText(names.parsed, ()), dict[int, str]()
+    text, found = SplicedText(names.parsed), dict[int, str]()
     for select in names.parsed.find_all(exp.Select):
         if not _can_run_alone(scope := SelectScope(select, names)):
             continue

@@ -162,6 +162,19 @@ def test_new_combination_of_known_filters_is_not_parsed(
 
 
 @pytest.mark.parametrize("role", USERS)
+def test_unbound_parameters_add_no_parse(
+    gateway: PlanningGateway, parsed: list[str], role: str
+) -> None:
+    table = "eastern" if role == "view" else "sales"
+    for number in range(2):
+        conditions = f"sold >= ? AND store IN (1, 2) AND product <> ? + {number}"
+        sql = TILE.format(alias=f"unbound_{role}_{number}", table=table, conditions=conditions)
+        parsed.clear()
+        assert gateway.plan(sql, user=USERS[role]).parameters == ("DATE", "BIGINT")
+    assert len(parsed) == 1, parsed
+
+
+@pytest.mark.parametrize("role", USERS)
 def test_bound_values_and_a_time_zone_add_no_parse(
     gateway: PlanningGateway, parsed: list[str], role: str
 ) -> None:

@@ -20,7 +20,7 @@ from accel_dask.model.names import folded
 from accel_dask.sql.compose import Sql, identifier
 from accel_dask.sql.frontends.duckdb.ctes import cte_of
 from accel_dask.sql.nodes import unparenthesized
-from accel_dask.sql.printers.duckdb import SplicedText, numbered_text
+from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.printers.names import derived_name
 from accel_dask.sql.tree import Edit, ParsedQuery
 
@@ -126,7 +126,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
         UnsupportedQuery: If the name cannot be predicted and the result's values might depend on
             the name, as with UNPIVOT.
     """
-    text = numbered_text(parsed)
+    text = SplicedText(parsed)
     given = {edit.start for edit in parsed.edits if edit.alias}
     marks = {(mark.start, mark.end) for mark in parsed.marks}
     for owner in parsed.find_all(exp.Select, exp.Pivot) if edits else ():
@@ -161,7 +161,7 @@ def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
     Raises:
         UnsupportedQuery: If an edit changes the expression of such a field.
     """
-    text = SplicedText(parsed, ())
+    text = SplicedText(parsed)
     for field in filter(is_unnamed_field, parsed.tree.walk()):
         span = text.span(field)
         if span is not None and any(span[0] <= e.start and e.end <= span[1] for e in edits):

@@ -8,7 +8,7 @@ from these lexemes, so DuckDB receives nothing that the gate has not checked.
 from __future__ import annotations
 
 import re
-from itertools import pairwise
+from itertools import count, pairwise
 from typing import Final
 
 from sqlglot.dialects.duckdb import DuckDB
@@ -56,6 +56,8 @@ _SPELLING: Final = re.compile("|".join(f"({spelling.pattern})" for _, spelling i
 _WORD, _NUMBER, _QUOTED, _TEXT, _SYMBOL = _KINDS = [kind for kind, _ in _SPELLINGS]
 _PUNCTUATION: Final = frozenset("(),.")
 _OPERATOR_CHARACTERS: Final = frozenset("+-*/<>=~@#%^&|?!")
+_BESIDE_PARAMETER: Final = _OPERATOR_CHARACTERS | frozenset("()[]{},:")
+"""The characters that cannot merge with `$1` into one token."""
 _SHARD_DATABASE: Final = re.compile(r"s_[0-9a-f]{32}")
 _JOINED: Final = frozenset(["<<", ">>", "!~", "!~*", "!~~", "!~~*"])
 """The operators that sqlglot's tokenizer splits into two tokens.
@@ -287,13 +289,14 @@ def _check_before_text(lexeme: Lexeme, name: str) -> None:
         )
 
 
-def render(lexemes: list[Lexeme]) -> tuple[str, list[int]]:
-    """Return the SQL text without comments, and the offset of each lexeme in that text.
+def render(lexemes: list[Lexeme]) -> tuple[str, list[int], list[int]]:
+    """Return the SQL text without comments, and the start and end of each lexeme in that text.
 
-    Adjacent operators are separated by a space, so that no parser reads them as one.
+    Adjacent operators are separated by a space, so that no parser reads them as one. Each `?`
+    becomes `$1`, `$2` and so on, which keeps its meaning if a rewrite drops or repeats some text.
     """
     pieces: list[str] = []
-    offsets: list[int] = []
+    starts, ends, numbers = list[int](), list[int](), count(1)
     length, previous, previous_end = 0, "", 0
     for text, start, end, _, _ in lexemes:
         if previous and (
@@ -303,11 +306,13 @@ def render(lexemes: list[Lexeme]) -> tuple[str, list[int]]:
                 and text[0] in _OPERATOR_CHARACTERS
                 and previous + text not in _JOINED
             )
+            or (text == "?" and previous[-1] not in _BESIDE_PARAMETER)
+            or (previous == "?" and text[0] not in _BESIDE_PARAMETER)
         ):
             pieces.append(" ")
             length += 1
-        pieces.append(text)
-        offsets.append(length)
-        length += len(text)
+        pieces.append(piece := f"${next(numbers)}" if text == "?" else text)
+        starts.append(length)
+        ends.append(length := length + len(piece))
         previous, previous_end = text, end
-    return "".join(pieces), offsets
+    return "".join(pieces), starts, ends

@@ -39,7 +39,7 @@ from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import is_series
 from accel_dask.sql.lexer.fingerprint import CAST_LISTS, DUCKDB, LISTS, Fingerprint
 from accel_dask.sql.nodes import BASIC_COMPARISONS, GROUPING_SETS, SEARCHES, has_only
-from accel_dask.sql.printers.duckdb import SplicedText, apply_edits, numbered_marks
+from accel_dask.sql.printers.duckdb import SplicedText, apply_edits
 from accel_dask.sql.templates import marker
 from accel_dask.sql.tree import (
     ITEM_TYPE,
@@ -269,10 +269,7 @@ def rewritten(
         QueryError: If the gate rejects the new statement.
     """
     names = [edit for edit in parsed.edits if edit.alias]
-    edits = list(edits)
-    replaced = {(edit.start, edit.end) for edit in edits}
-    marks = [mark for mark in numbered_marks(parsed) if (mark.start, mark.end) not in replaced]
-    sql = SplicedText(parsed, [*marks, *edits, *names]).all()
+    sql = SplicedText(parsed, [*edits, *names]).all()
     result = parse(sql, tenant, quota, has_markers=True, max_bytes=max_bytes).owning_tree()
     # Every marker is written as a string, also if it stands for a number.
     numbers = {n.this for n in parsed.find_all(exp.Literal) if not n.is_string}

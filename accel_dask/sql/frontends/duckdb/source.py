@@ -56,9 +56,8 @@ class Tokens:
         self._tokens, self.lexemes, firsts = tokenize(sql, max_bytes)
         while self.lexemes and self.lexemes[-1].text == ";":
             del self._tokens[-1], self.lexemes[-1], firsts[-1]
-        self.text, self.starts = render(self.lexemes)
-        """The text without comments, and the offset of each lexeme in it."""
-        self.ends = [at + len(one.text) for at, one in zip(self.starts, self.lexemes, strict=True)]
+        self.text, self.starts, self.ends = render(self.lexemes)
+        """The normalized text, and the start and end of each lexeme in it."""
         self._spans = [
             (self.starts[first], self.ends[following - 1])
             for first, following in pairwise([*firsts, len(self.lexemes)])
@@ -72,7 +71,7 @@ class Tokens:
             InvalidQuery: If `?` and `$1` are mixed, or the numbering has a gap.
         """
         lexemes, found, kinds = self.lexemes, list[ParameterMark](), set[str]()
-        for index, lexeme in enumerate(lexemes if "?" in self.text or "$" in self.text else ()):
+        for index, lexeme in enumerate(lexemes if "$" in self.text else ()):
             if lexeme.kind is not LexemeKind.SYMBOL or lexeme.text not in {"?", "$"}:
                 continue
             kinds.add(lexeme.text)
@@ -127,6 +126,8 @@ class Source(Tokens):
         for node in self.nodes:  # Most arguments are None, which slows every copy and traversal.
             if type(node) not in LEAVES:
                 node.args = {key: value for key, value in node.args.items() if value is not None}
+            if type(node) is exp.Placeholder and not node.this and SPAN in node.meta:
+                node.set("this", self.text[slice(*node.meta[SPAN])].removeprefix("$"))
         self._at: Final = {lexeme.start: index for index, lexeme in enumerate(self.lexemes)}
         self._names: Final = [n for n in self.nodes if isinstance(n, exp.Identifier | exp.Star)]
         for name in self._names:

@@ -15,6 +15,7 @@ from accel_dask.sql.frontends.duckdb.checks import check_complexity
 from accel_dask.sql.frontends.duckdb.parameters import parse_fingerprint, unshared
 from accel_dask.sql.lexer.conjuncts import Conjuncts, Part
 from accel_dask.sql.lexer.fingerprint import DUCKDB, Fingerprint
+from accel_dask.sql.lexer.placeholders import placeholders, replaced
 from accel_dask.sql.subtrees import Subtree
 from accel_dask.sql.tree import ParsedQuery
 
@@ -109,7 +110,7 @@ class Statement:
         return result
 
     def composed(self, tenant: TenantId, quota: Quota) -> str:
-        """Return the statement with its parts. It can differ from `text` in its whitespace.
+        """Return the statement with its parts. Unlike `text`, it can be normalized.
 
         Raises:
             QueryError: If the statement must be parsed for this, and the gate rejects it.
@@ -149,4 +150,7 @@ class Statement:
 
 
 def _unspaced(sql: str) -> str:
+    """Return `sql` without the differences that the gate's normalization can cause."""
+    if "?" in sql:
+        sql = replaced(sql, {one.key: f"${one.key}" for one in placeholders(sql)})
     return "".join(sql.split()).rstrip(";")

@@ -122,7 +122,7 @@ def test_rewritten_statements_have_the_parsers_trees() -> None:
             parsed = parse(plain(sql), TENANT, Quota())
         except QueryError:
             continue
-        text, spans = SplicedText(parsed, ()), list(filter(None, map(span_of, parsed.nodes)))
+        text, spans = SplicedText(parsed), list(filter(None, map(span_of, parsed.nodes)))
         start, end = generator.rng.choice(spans := spans or [(0, 0)])
         template = generator.rng.choice([one for one in EXPRESSIONS if one.count("{") == 2])
         kept = text.cut(*generator.rng.choice(spans))

@@ -418,3 +418,14 @@ def test_tree_has_every_argument_of_a_call(count: int) -> None:
             assert len(parsed.tables) == count, name
             accepted += 1
     assert accepted > 100
+
+
+def test_parameters_are_numbered_without_merging_with_other_tokens() -> None:
+    parsed = gate("select ?::int, ?as x, [?,?], ?.lower(), '?' where 1=?and?<2 limit?")
+    assert parsed.text == (
+        "select $1::int, $2 as x, [$3,$4], $5 .lower(), '?' where 1= $6 and $7 <2 limit $8"
+    )
+    assert [parsed.text[one.start : one.end] for one in parsed.marks] == [
+        f"${number}" for number in range(1, 9)
+    ]
+    assert gate(parsed.text).tree == parsed.tree

@@ -61,7 +61,7 @@ def observed(query: ParsedQuery, values: Values = ()) -> list[object]:
         text = SqlTemplate.parse(query.text[slice(*span)]).fill(values) if span else ""
         return " ".join(text.split())
 
-    text = SplicedText(query, ())
+    text = SplicedText(query)
     nodes = [node for node in query.nodes if not isinstance(node, exp.Literal | exp.Var)]
     return [
         filled((0, len(query.text))),
