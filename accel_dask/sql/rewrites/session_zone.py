@@ -273,7 +273,9 @@ class _Rewrite(Inference):
         self._used.add(name)
         if name in self._columns:
             return next(iter(self._columns[name]))
-        return self._kind(self._aliases[name][0])
+        # In `sum(x) AS x`, the type comes from another alias. `conversions` checks that all agree.
+        others = (one for one in self._aliases[name] if self._known.get(id(one), (one, True))[1])
+        return self._kind(next(others, self._aliases[name][0]))
 
     def _query(self, node: exp.Query) -> Type:
         """Return the type of a subquery's result."""

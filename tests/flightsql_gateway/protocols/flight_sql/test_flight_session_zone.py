@@ -58,6 +58,8 @@ SUPPORTED = [
     "SELECT count(DISTINCT ts) a, count(DISTINCT ts::DATE) b FROM events WHERE ts IS NOT NULL",
     "SELECT ts FROM events WHERE id < 3 UNION ALL SELECT date_trunc('day', ts) FROM events",
     "SELECT count(*) FROM events WHERE ts < now() + INTERVAL 90 YEAR AND ts > current_date - 90000",
+    "SELECT avg(n) AS n FROM (SELECT s.n AS n FROM (SELECT id AS n FROM events) s)",
+    "WITH a AS (SELECT ts AS t FROM events) SELECT max(t) AS t, hour(min(a.t)) AS h FROM a",
 ]
 REFUSED = [
     "SELECT ts::VARCHAR FROM events",
@@ -67,6 +69,7 @@ REFUSED = [
     "SELECT hour(COLUMNS('ts')) FROM events",
     "SELECT hour(b) FROM events AS e(a, b)",
     "SELECT hour(wall) FROM (SELECT ts AS wall FROM events)",
+    "SELECT hour(t) FROM (SELECT t::DATE AS t FROM (SELECT ts AS t FROM events))",
     "SELECT hour(ts) FROM (SELECT * REPLACE (wall AS ts) FROM events)",
     'SELECT hour("max(ts)") FROM (SELECT max(ts) FROM events)',
     "SELECT ts FROM events UNION SELECT wall FROM events",
