@@ -14,6 +14,8 @@ from dataclasses import dataclass, replace
 from functools import partial, reduce
 from typing import NamedTuple
 
+from sqlglot import exp
+
 from accel_dask.errors import AccelError
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.measures.bitmaps import (
@@ -75,6 +77,7 @@ def why_no_rollup(
     """Return the sentence for the largest table whose rows the plan reads, or '' if there is none.
 
     A table is ignored if its SELECT reads a rollup of another table, or if a rollup replaces it.
+    So is a small table without rollups, if another SELECT reads one.
     """
     names = plan.statement
     if names is None:
@@ -88,6 +91,8 @@ def why_no_rollup(
         return ""
     number = max(scanned, key=lambda number: _rows(routes[number]))
     route, miss = routes[number], plan.misses.get(number)
+    if plan.rollup_tables and not route.rollups and _rows(route) < MIN_ROWS:
+        return ""
     if not use_rollups:
         reason = "the query or its session bypasses rollups; turn that option off to use one"
     elif miss is not None and miss.remedy:
@@ -96,7 +101,7 @@ def why_no_rollup(
         found: dict[int, RollupRequirement | NoMatch] = {}
         constants = {n: plan.values[n] for n in storable_parameters(names, routes)}
         bound_requirements(names, routes, plan.filtered, found, constants)
-        required = found.get(number) or NoMatch("the query samples or pivots the table")
+        required = found.get(number) or _why_not_in_select(names.parsed.tables[number].node)
         if isinstance(required, NoMatch):
             reason = f"{required}; {required.remedy}"
         else:
@@ -105,6 +110,15 @@ def why_no_rollup(
     is_partly = any(routes[other] is route for other in plan.rollup_tables)
     subject = "One SELECT of the query" if is_partly else "The query"
     return f"{subject} reads no rollup of {route.dataset_id}, because {reason}."
+
+
+def _why_not_in_select(table: exp.Expr) -> NoMatch:
+    """Return the obstacle for a table that has no `own_select`."""
+    if table.args.get("pivots") or table.args.get("sample") or isinstance(table.parent, exp.Pivot):
+        return NoMatch("the query samples or pivots the table")
+    if isinstance(table.parent, exp.Subquery | exp.Join):
+        return NoMatch("the table is in a nested join", "join the tables without parentheses")
+    return NoMatch("the table is not in the FROM clause of a SELECT")
 
 
 @dataclass(frozen=True, slots=True)

@@ -109,6 +109,8 @@ _JOIN: Final = "write it as a join"
 _AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table's named columns"
 _UNWRAP: Final = "name the table in the FROM clause of the SELECT that aggregates it"
 _GROUP_FIRST: Final = "aggregate them with GROUP BY in a subquery, and pivot its result"
+_PLAIN_JOINS: Final = "join the tables one after another, each under its own name"
+_ARROW: Final = "for JSON, use the operator ->> instead"
 _ALIAS: Final = "add an alias with AS"
 _REFUSED: Final = (exp.Unnest, exp.IgnoreNulls, exp.RespectNulls)
 
@@ -147,9 +149,11 @@ class MissingMeasure(NoMatch):
 
     closeness = 2
 
-    def __init__(self, aggregate: str) -> None:
+    def __init__(self, aggregate: str, *, is_padded: bool) -> None:
         super().__init__(f"{aggregate} is not a measure of the rollup")
         self.aggregate = aggregate
+        self.is_padded = is_padded
+        """Whether an outer join can add rows of NULLs to the table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,8 +262,7 @@ class RollupMatch:
         if not is_grouped and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (is_grouped or clauses_of(select, "having", "distinct") or is_read_as_set(select)):
-            readers = filter(None, map(own_select, readers_of(select, names)))
-            if any(calls_in(item) for reader in readers for item in reader.expressions):
+            if self._is_aggregated_later():
                 raise NoMatch("the table is in a subquery that cannot be merged", _UNWRAP)
             pivots = (one for one in text.parsed.find_all(exp.Pivot) if not one.unpivot)
             sources = (one.this or one.parent for one in pivots)
@@ -331,9 +334,8 @@ class RollupMatch:
         self._check_grouping()
         if is_window_part_of_name(select):
             raise NoMatch("a result column is named after a window's definition", _ALIAS)
-        is_random = not RANDOM_FUNCTIONS.isdisjoint(parsed.calls)
-        if not self._scope.is_plain or is_random:
-            raise NoMatch("the query has an unsupported FROM clause or a random function")
+        if name := min(RANDOM_FUNCTIONS & parsed.calls.keys(), default=""):
+            raise NoMatch(f"the query calls {name}()")
         # The tree has a call for such a word, but DuckDB reads the column.
         words = (CLOCK_WORDS | SESSION_WORDS) & {*parsed.calls, *parsed.omitted.operands}
         if word := min(words & self._whole_fact.columns.keys(), default=""):
@@ -377,6 +379,8 @@ class RollupMatch:
         self.correlated += outer
 
     def _check_joins(self) -> None:
+        if not self._scope.is_plain:
+            raise NoMatch("the query has an unsupported FROM clause", _PLAIN_JOINS)
         joins = self._select.args.get("joins") or ()
         has_filter = any(join.kind in {"SEMI", "ANTI"} for join in joins)
         if (self._is_optional and has_filter) or any(join.method for join in joins):
@@ -398,6 +402,8 @@ class RollupMatch:
                     "between a row policy and a condition that could fail",
                     "under a row policy, use only leakproof conditions",
                 )
+            if self._is_aggregated_later():
+                raise NoMatch("the table is in a subquery that cannot be merged", _UNWRAP)
             raise NoMatch("the query selects all columns with *", _AGGREGATE)
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
@@ -418,6 +424,12 @@ class RollupMatch:
             return group is not None
         nodes = (node for item in self._select.expressions for node in own_nodes(item))
         return any(map(self._scope.resolve, nodes))
+
+    def _is_aggregated_later(self) -> bool:
+        """Return whether another SELECT aggregates the rows of this one, or of its UNION."""
+        query = outermost(self._select, exp.SetOperation)
+        readers = filter(None, map(own_select, readers_of(query, self._bound)))
+        return any(calls_in(item) for reader in readers for item in reader.expressions)
 
     def _has_window(self) -> bool:
         nodes = self._own_nodes() if self._text.parsed.find_all(exp.Window) else ()
@@ -478,6 +490,8 @@ class RollupMatch:
         found = self._scope.resolve(column)
         if found is None:
             is_known = self._scope.is_alias(column) or id(column) in self._outer_columns
+            if not is_known and column.table and folded(column.parts[0].name) in fact.columns:
+                raise NoMatch(f"the field {column.name} is read with dot syntax", _ARROW)
             if not is_known or not self._scope.is_known:
                 raise NoMatch(f"the name {column.name} cannot be resolved")
             return
@@ -531,7 +545,8 @@ class RollupMatch:
         if new is None and row.name == "count" and arguments:
             new = self._counted(arguments[0], suffix, fact)
         if new is None:
-            raise MissingMeasure(_described(called(function) or row.name, arguments or []))
+            aggregate = _described(called(function) or row.name, arguments or [])
+            raise MissingMeasure(aggregate, is_padded=self._is_optional and bool(row.rollup))
         return Edit(start=start, end=end, replacement=new)
 
     def _over_periods(self, row: Function, call: exp.Expr, suffix: str, fact: Fact) -> str | None:

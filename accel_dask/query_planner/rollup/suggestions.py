@@ -230,6 +230,11 @@ def _requirement(
 
 def _obstacle(error: Exception) -> NoMatch:
     """Return the reason why no rollup can serve a SELECT whose analysis raised `error`."""
+    if isinstance(error, MissingMeasure) and error.is_padded:
+        return NoMatch(
+            f"no rollup can store {error.aggregate} on the optional side of an outer join",
+            "move coalesce or CASE outside the aggregate, or aggregate the table in a subquery",
+        )
     if isinstance(error, MissingMeasure):
         return NoMatch(f"no rollup can store {error.aggregate}", "use another aggregate")
     if isinstance(error, NoMatch):

@@ -35,7 +35,7 @@ _SAMPLE_ROWS: Final = 100_000
 
 Until then, the rollup is not rejected as too large.
 """
-_REASON_CHARACTERS: Final = 300
+_REASON_CHARACTERS: Final = 600
 _NO_HOST: Final = "no host has memory for an executor that could read it; add a host or memory"
 
 _NOT_TOGETHER: Final = (

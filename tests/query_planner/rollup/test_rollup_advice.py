@@ -52,6 +52,21 @@ def test_the_suggested_command_makes_the_query_read_a_rollup(
         ("select count(*) from events where ts::timestamptz::time > '09:00:30'", "not smaller"),
         ("select count(*) from events where d is null group by d", "d has the type BLOB"),
         ("select count(*) from events tablesample 5%", "sample"),
+        ("select count(*), random() from events", "calls random()"),
+        (
+            "select count(*) from (select 1) a join (events cross join (select 1) b) on true",
+            "nested",
+        ),
+        ("select sum(x) from (select * replace (-x as x) from events)", "cannot be merged"),
+        ("select s.a, count(*) from events group by 1", "dot syntax"),
+        (
+            "select sum(coalesce(x, 1)) from (select 1 k) a left join events on kind = k",
+            "outer join",
+        ),
+        (
+            "select sum(x) from (select s, x from events union all select '', 1) group by cube (s)",
+            "cannot be merged",
+        ),
     ],
 )
 def test_no_declaration_is_suggested_if_none_would_help(sql: str, named: str) -> None:
