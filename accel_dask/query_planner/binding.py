@@ -28,7 +28,7 @@ from accel_dask.sql.rewrites.constant_columns import constant_edits, parameteriz
 from accel_dask.sql.rewrites.enum_order import with_enum_order
 from accel_dask.sql.rewrites.implied_periods import period_edits
 from accel_dask.sql.rewrites.min_max import Extremum, min_max_edits
-from accel_dask.sql.rewrites.pull_up import Unsafe, edited, pulled_up
+from accel_dask.sql.rewrites.pull_up import Unsafe, edited, join_edits, pulled_up
 from accel_dask.sql.rewrites.session import session_edits
 from accel_dask.sql.rewrites.unique_counts import UniqueCount
 from accel_dask.sql.tree import MAX_TEXT_BYTES, Edit, Values
@@ -63,6 +63,7 @@ def bound_statement(
         # This rewrite cannot be skipped, so its result can be as long as an executor accepts.
         parsed = rewritten(names.parsed, edits, tenant, quota, max_bytes=8 * MAX_TEXT_BYTES)
         names = bound(parsed, routes, has_definitions=has_definitions)
+    names = _optimized(names, join_edits, context)
     names = _optimized(names, partial(alias_edits, clause="where"), context)
     names = _optimized(names, constant_edits, context)
     return _optimized(pulled_up(names, tenant, quota, context.routing), period_edits, context)

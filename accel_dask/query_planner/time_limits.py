@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import NamedTuple
 
 from sqlglot import exp
@@ -26,6 +27,7 @@ from accel_dask.sql.printers.duckdb import SplicedText, parameter_edits
 from accel_dask.sql.rewrites.monotonic import LIMITS
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Values
+from accel_dask.sql.types import TIMESTAMP, TIMESTAMPTZ, UNKNOWN, Type
 
 
 class _Operand(NamedTuple):
@@ -99,15 +101,19 @@ def limits_of(column: exp.Column, text: SplicedText, names: Names) -> tuple[Limi
         return None
     if not all(is_constant(nodes[0]) and text.span(nodes[0]) for _, _, nodes in ends):
         return None
-    # A string or a parameter would be read as the type of the cast, instead of the column's.
-    kinds = {kind_of(names.type_of(nodes[0])) for _, _, nodes in ends}
+    # A string or a parameter is read as the type of the cast, instead of the column's.
+    constants, cast = [nodes[0] for _, _, nodes in ends], UNKNOWN
+    kinds = {kind_of(names.type_of(one)) for one in constants}
     if node.unnest() is not column and not kinds <= ({"double"} if is_unix else TIMES):
-        return None
+        cast = names.type_of(node)
+        if cast not in {TIMESTAMP, TIMESTAMPTZ} or not all(one.is_string for one in constants):
+            return None
     clause = outermost(comparison, exp.And, exp.Paren).parent
     filters = isinstance(clause, exp.Where) and isinstance(clause.parent, exp.Select)
     printer = SplicedText(text.parsed, parameter_edits(text.parsed))
+    operand = partial(_operand, text=printer, cast=cast)
     return tuple(
-        Limit(is_after, is_lower if filters else None, tuple(_operand(n, printer) for n in nodes))
+        Limit(is_after, is_lower if filters else None, tuple(map(operand, nodes)))
         for is_after, is_lower, nodes in ends
     )
 
@@ -126,7 +132,11 @@ def _keeps_integer(node: exp.Expr) -> bool:
     return is_cast or isinstance(node, exp.Paren)
 
 
-def _operand(node: exp.Expr, text: SplicedText) -> _Operand:
+def _operand(node: exp.Expr, text: SplicedText, cast: Type) -> _Operand:
+    """Compile a constant, which is converted to the type `cast` if that is known."""
     span = text.span(node)
     assert span is not None
-    return _Operand(node, evaluator(node), SqlTemplate.parse(text.cut(*span)))
+    value, sql = node, text.cut(*span)
+    if cast:
+        value, sql = exp.cast(node, cast.name, dialect="duckdb"), f"CAST({sql} AS {cast})"
+    return _Operand(node, evaluator(value), SqlTemplate.parse(sql))

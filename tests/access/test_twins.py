@@ -51,6 +51,7 @@ REWRITES = {
     "rewrites/session: session values": r"'acme' AS VARCHAR\) AS u",
     "rewrites/inlining: the condition of a subquery": r'"wrapped"\."fee" > ',
     "rewrites/pull_up: a subquery that is pulled up": r'max\("wrapped"\."region"\)',
+    "rewrites/pull_up: a join without parentheses": r"enclosed USING \(ward\) WHERE",
     "regrouping: partial aggregates of a union": r"AS accel_parts",
     "rewrites/constant_columns: a time from a CTE": r"> \(DATE '2000-01-01'\)",
     "rewrites/implied_periods: the bounds of a list": r"<= CAST\('2026-03-09' AS DATE\)",

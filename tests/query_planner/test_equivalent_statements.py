@@ -29,7 +29,7 @@ from accel_dask.sql.functions.table import FUNCTIONS
 
 pytestmark = pytest.mark.property
 
-COUNT = int(os.environ.get("ACCEL_SPELLING_STATEMENTS", sample_size(50)))
+COUNT = int(os.environ.get("ACCEL_SPELLING_STATEMENTS", sample_size(75)))
 
 
 class Decisions(NamedTuple):
@@ -97,6 +97,9 @@ def test_spelling_does_not_change_the_plan(gateway: PlanningGateway, subject: Su
         "date_add(started, INTERVAL 1 HOUR) >= TIMESTAMP '2024-04-19 01:00'",
         "started::STRING >= '2024-04-19'",
         "CAST( started AS TEXT ) >= '2024-04-19'",
+        "started::TIMESTAMP >= '2024-04-19'",
+        "started::TIMESTAMPTZ >= '2024-04-19 00:00'",
+        "started AT TIME ZONE 'UTC' >= '2024-04-19'",
     ],
 )
 def test_layout_does_not_hide_a_period(gateway: PlanningGateway, condition: str) -> None:
@@ -105,6 +108,24 @@ def test_layout_does_not_hide_a_period(gateway: PlanningGateway, condition: str)
     assert Decisions.of(plan) == Decisions.of(plain)
     expected = gateway.world.plain.sql(tile.format(condition))
     assert gateway.world.relation(plan).fetchall() == expected.fetchall()
+
+
+@pytest.mark.parametrize("kind", ["TIMESTAMP", "TIMESTAMPTZ"])
+@pytest.mark.parametrize(
+    "test",
+    [
+        ">= '2024-04-19 02:10:00'",
+        "<= '2024-04-19 02:00:00+05'",
+        "BETWEEN '2024-04-18 23:30:00-03' AND '2024-04-20'",
+    ],
+)
+def test_string_has_the_type_of_the_cast_beside_it(
+    gateway: PlanningGateway, kind: str, test: str
+) -> None:
+    sql = f"SELECT count(*) FROM requests WHERE started::{kind} {test}"
+    plan = gateway.plan(sql)
+    assert plan.datasets[0].rollup
+    assert gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
 
 
 @pytest.mark.parametrize(

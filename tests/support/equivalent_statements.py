@@ -55,9 +55,11 @@ VARIATIONS: Final = {
     "join with USING": DIALECTS,
     "join in WHERE": DIALECTS,
     "join as in Power BI": DIALECTS,
+    "join in parentheses": DIALECTS,
     "dimension table first": DIALECTS,
     "table in a subquery": DIALECTS,
     "table in a CTE": DIALECTS,
+    "EXCLUDE in a subquery": _DUCKDB,
     "columns renamed by a subquery": DIALECTS,
     "filter in a subquery": DIALECTS,
 }
@@ -104,6 +106,8 @@ class Writer:
     def wrapped(self, conditions: Sequence[Expression]) -> tuple[str, str]:
         """Return the WITH clause, if any, and the source that wraps the table in a SELECT."""
         inner, items = replace(self, variations=self.variations - _WRAPPING), ["*"]
+        if self.has("EXCLUDE in a subquery") and self.table == "sales":
+            items = ["* EXCLUDE (note)"]
         if self.has("columns renamed by a subquery"):
             names = _RENAMED[self.table].items()
             items = [f"{inner.column(old)} AS {self.name(new)}" for old, new in names]
@@ -392,6 +396,7 @@ class Statement:
             else:
                 on = "USING (product)" if w.has("join with USING") else f"ON {on}"
                 source += f" JOIN {other} {on}"
+                source = f"({source})" if w.has("join in parentheses") else source
         clauses = [f"SELECT {', '.join(named if has_aliases else items)}", f"FROM {source}"]
         if with_:
             clauses.insert(0, with_)

@@ -37,6 +37,8 @@ _GRAMMAR: Final = {
         dpm SELECT w.name, {measure} AS a FROM {table} t JOIN wards w USING (ward) WHERE {ward} GROUP BY 1
         dpm SELECT w.name, {stored} AS a FROM visits t JOIN wards w USING (ward) WHERE w.name <> 'US' GROUP BY 1
         dpm SELECT w.name, {measure} AS a FROM {table} t LEFT JOIN wards w USING (ward) GROUP BY 1
+        d!  SELECT max(name) AS m, {measure} AS a FROM ({table} t JOIN wards enclosed USING (ward)) WHERE {filter}
+        d   SELECT {measure} AS a FROM (SELECT * EXCLUDE ({hidden}) FROM {table}) t WHERE {filter}
         d   SELECT fee > 50 AS k, {stored} AS a FROM visits t GROUP BY 1
         dpm SELECT w.name, count(id) AS n FROM wards w LEFT JOIN {table} t ON t.ward = w.ward AND {filter} GROUP BY 1
         dpm SELECT name FROM wards w WHERE {ward} AND ward IN (SELECT ward FROM {table} t WHERE {filter})

@@ -70,7 +70,7 @@ def query_of(node: exp.Expr) -> exp.Expr | None:
     return owner.this if is_plain else None
 
 
-def readers_of(select: exp.Select, names: Names) -> list[exp.Expr]:
+def readers_of(select: exp.Expr, names: Names) -> list[exp.Expr]:
     """Return the sources that stand for a subquery or CTE, or none if they might rename columns."""
     owner = select.parent
     if owner is None or owner.alias_column_names or not names.bindings.is_complete:
@@ -104,7 +104,8 @@ def projection_of(
         return None
     edits = list[Edit]()
     for column in own_nodes(select):
-        if isinstance(column, exp.Column) and not (column.is_star and column.parent is select):
+        is_value = isinstance(column, exp.Column) and column.arg_key != "except_"
+        if is_value and not (column.is_star and column.parent is select):
             known, span = names.bindings.columns.get(id(column)), span_of(column)
             if known is None or span is None or (key := known[1].key_of(column)) is None:
                 return None
@@ -166,12 +167,18 @@ def starred(item: exp.Expr, select: exp.Select, names: Names) -> list[Key | None
     """
     star = item if isinstance(item, exp.Star) else item.this
     scope = names.bindings.scopes[id(select)]
-    if not isinstance(star, exp.Star) or not has_only(star) or scope.star is None:
+    if not isinstance(star, exp.Star) or not has_only(star, "except_") or scope.star is None:
         return [None]
     if item is star:
-        return [key for _, key in scope.starred()]
-    sources = scope.named(folded(item.text("table")))
-    return [(sources[0], name) for name in sources[0].columns] if sources else [None]
+        keys = [key for _, key in scope.starred()]
+    else:
+        sources = scope.named(folded(item.text("table")))
+        keys = [(sources[0], name) for name in sources[0].columns] if sources else [None]
+    # A qualified name would exclude the column of only one table.
+    excluded = {None if one.table else folded(one.name) for one in clauses_of(star, "except_")}
+    if not excluded <= {key[1] for key in keys if key}:
+        return [None]
+    return [key for key in keys if key is None or key[1] not in excluded]
 
 
 def outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:

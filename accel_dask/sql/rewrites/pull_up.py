@@ -12,6 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 from sqlglot import exp
@@ -91,6 +92,38 @@ def pulled_up(
                 break
             names = edited(names, edits, tenant, quota, routing)
     return names
+
+
+def join_edits(names: Names) -> Iterator[Edit]:
+    """Yield the edits that remove the parentheses from `FROM ((a JOIN b ON p) JOIN c ON q)`.
+
+    Joins associate to the left anyway. Without the parentheses, the tables belong to the SELECT.
+    """
+    text = names.parsed.text
+    for clause in names.parsed.find_all(exp.From):
+        levels, node = list[list[exp.Expr]](), clause.this
+        while _only_encloses(node):
+            levels.append(clauses_of(node := node.this, "joins"))
+        is_join = levels and levels[-1] and all(map(_is_complete, chain(*levels)))
+        if not is_join or (span := span_of(clause.this)) is None or is_part_of_name(clause):
+            continue
+        start, end = span[0], 0
+        for some in reversed(levels):
+            start = text.index("(", start) + 1
+            end = text.index(")", required_span(some[-1])[1] if some else end) + 1
+            yield from (Edit(start=at - 1, end=at, replacement="") for at in (start, end))
+
+
+def _only_encloses(node: exp.Expr) -> bool:
+    """Return whether `node` is a pair of parentheses around sources, without an alias."""
+    is_plain = isinstance(node, exp.Subquery) and has_only(node, "this", "joins")
+    return is_plain and isinstance(node.this, exp.Table | exp.Subquery)
+
+
+def _is_complete(join: exp.Expr) -> bool:
+    """Return whether `join` has a span, and cannot take the condition of a later join."""
+    is_closed = join.args.get("on") or join.args.get("using") or join.text("kind") == "CROSS"
+    return bool(is_closed and span_of(join))
 
 
 def edited(

@@ -42,6 +42,8 @@ GRAMMAR = {
     ),
     "source": (
         "({inner}) s {join}", "({inner}) s", "({inner})", "({inner}) s(b, a)",
+        "(({inner}) s JOIN u v ON s.b = v.d) {join}",
+        "((u CROSS JOIN u v) LEFT JOIN ({inner}) s ON u.d = s.b)",
         "u JOIN ({inner}) s ON u.d = s.b", "u LEFT JOIN ({inner}) s ON u.d = s.b",
         "u LEFT JOIN ({inner}) s ON s.b = d OR s.a = 1", "u FULL JOIN ({inner}) s ON u.d = s.b",
         "u LEFT JOIN ({inner}) s ON s.b = d RIGHT JOIN u v ON v.a = s.a",
@@ -66,6 +68,7 @@ GRAMMAR = {
     ),
     "items": (
         "*", "a, b, c", "b AS a, a AS b, c", "a + c AS b, a AS A, 2 AS c", "a, coalesce(b, 9) AS b",
+        "* EXCLUDE (hidden)", "* EXCLUDE (A, b), c AS a, a AS b",
         "a, b, -a AS c, c AS d", "a, b, a AS c", "1 AS a, 1.5 AS b, c", "a, 2 AS b, NULL::INT AS c",
     ),
     "x": ("a", "b", "a", "b", "c", "s.a", "s.b", "B", "(b)", "a - b", "{rare}"),
@@ -138,6 +141,30 @@ def test_random_statements_give_duckdbs_results(
         assert plan.statement is not None
         pulled += len(plan.statement.parsed.find_all(exp.Select)) < sql.count("SELECT")
     assert pulled > COUNT / 8
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("(t JOIN u USING (a))", "t JOIN u USING (a)"),
+        ("( ((t CROSS JOIN u)) LEFT JOIN u v ON (b) = (v.d) ), u w", None),
+        ("((t JOIN u ON b = d)JOIN u v ON v.a = c)RIGHT JOIN u w ON true", None),
+        ("((FROM t LIMIT 3) JOIN u USING (a))", "(FROM t LIMIT 3) JOIN u USING (a)"),
+        ("(t JOIN (u JOIN u v USING (a)) ON b = v.d)", "t JOIN (u JOIN u v USING (a)) ON b = v.d"),
+        ("(t JOIN u USING (a)) j", "(t JOIN u USING (a)) j"),
+        ("u v JOIN (t CROSS JOIN u) ON b = v.d", "u v JOIN (t CROSS JOIN u) ON b = v.d"),
+    ],
+)
+def test_parentheses_around_leading_joins_are_removed(
+    world: SpreadWorld, source: str, expected: str | None
+) -> None:
+    sql = f"SELECT count(*), sum(c) FROM {source}"
+    parsed = bound_statement(Statement(sql), world.context).parsed
+    if expected is None:
+        assert not parsed.find_all(exp.Subquery)
+    else:
+        assert parsed.text.split() == sql.replace(source, expected).split()
+    assert result(world.relation(world.plan(sql))) == result(world.plain.sql(sql))
 
 
 @pytest.mark.parametrize(
