@@ -53,7 +53,7 @@ from accel_dask.query_planner.rollup.trials import (
     table_of,
 )
 from accel_dask.query_planner.rollup.variants import is_current
-from accel_dask.sql.nodes import own_select
+from accel_dask.sql.nodes import clauses_of, own_select
 from accel_dask.sql.types import Kind, Type
 
 
@@ -114,10 +114,13 @@ def why_no_rollup(
 
 def _why_not_in_select(table: exp.Expr) -> NoMatch:
     """Return the obstacle for a table that has no `own_select`."""
-    if table.args.get("pivots") or table.args.get("sample") or isinstance(table.parent, exp.Pivot):
-        return NoMatch("the query samples or pivots the table")
+    node: exp.Expr | None = table
+    while isinstance(node, exp.Table | exp.Subquery | exp.Join | exp.Pivot):
+        if isinstance(node, exp.Pivot) or clauses_of(node, "pivots", "sample"):
+            return NoMatch("the query samples or pivots the table")
+        node = node.parent
     if isinstance(table.parent, exp.Subquery | exp.Join):
-        return NoMatch("the table is in a nested join", "join the tables without parentheses")
+        return NoMatch("the table is in parentheses", "join the tables one after another")
     return NoMatch("the table is not in the FROM clause of a SELECT")
 
 

@@ -110,7 +110,7 @@ _AGGREGATE: Final = "a rollup can serve only a SELECT that aggregates the table'
 _UNWRAP: Final = "name the table in the FROM clause of the SELECT that aggregates it"
 _GROUP_FIRST: Final = "aggregate them with GROUP BY in a subquery, and pivot its result"
 _PLAIN_JOINS: Final = "join the tables one after another, each under its own name"
-_ARROW: Final = "for JSON, use the operator ->> instead"
+_ARROW: Final = "if the column has JSON, use the operator ->> instead"
 _ALIAS: Final = "add an alias with AS"
 _REFUSED: Final = (exp.Unnest, exp.IgnoreNulls, exp.RespectNulls)
 

@@ -175,10 +175,10 @@ def starred(item: exp.Expr, select: exp.Select, names: Names) -> list[Key | None
         sources = scope.named(folded(item.text("table")))
         keys = [(sources[0], name) for name in sources[0].columns] if sources else [None]
     # A qualified name would exclude the column of only one table.
-    excluded = {None if one.table else folded(one.name) for one in clauses_of(star, "except_")}
-    if not excluded <= {key[1] for key in keys if key}:
+    listed = [None if one.table else folded(one.name) for one in clauses_of(star, "except_")]
+    if len(excluded := {*listed} & {key[1] for key in keys if key}) < len(listed):
         return [None]
-    return [key for key in keys if key is None or key[1] not in excluded]
+    return [key for key in keys if key is None or key[1] not in excluded] or [None]
 
 
 def outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:

@@ -53,9 +53,10 @@ def test_the_suggested_command_makes_the_query_read_a_rollup(
         ("select count(*) from events where d is null group by d", "d has the type BLOB"),
         ("select count(*) from events tablesample 5%", "sample"),
         ("select count(*), random() from events", "calls random()"),
+        ("select count(*) from (events cross join (select 1) b) tablesample 5%", "sample"),
         (
             "select count(*) from (select 1) a join (events cross join (select 1) b) on true",
-            "nested",
+            "in parentheses",
         ),
         ("select sum(x) from (select * replace (-x as x) from events)", "cannot be merged"),
         ("select s.a, count(*) from events group by 1", "dot syntax"),

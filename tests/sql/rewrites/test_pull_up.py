@@ -172,6 +172,9 @@ def test_parentheses_around_leading_joins_are_removed(
     [
         "SELECT a FROM (SELECT * FROM t) s",
         "SELECT sum(a) FROM (SELECT * FROM t OFFSET 0) s",
+        "SELECT sum(a) FROM (SELECT * EXCLUDE (b, B) FROM t) s",
+        "SELECT sum(a) FROM (SELECT * EXCLUDE (t.b) FROM t) s",
+        "SELECT count(*) FROM (SELECT * EXCLUDE (a, d) FROM u) s",
         "SELECT sum(a) FROM (SELECT * FROM (SELECT * FROM t OFFSET 0) q) s",
         "SELECT sum(r - r) FROM (SELECT random() AS r FROM t) s",
         "SELECT sum(n) FROM (SELECT count(*) OVER () AS n FROM t) s WHERE n > 1",
