@@ -551,13 +551,15 @@ def test_groups_by_several_keys(
         # With missing keys, pandas orders the columns by appearance and the client sorts them.
         return found.sort_index(axis=1) if module is pd else found
 
-    def described(df: Any) -> Any:
+    def described(df: Any, module: Any) -> Any:
         # See findings/pandas-describes-groups-unlike-other-aggregates.sh.
         drops = dropna or not set(keys).isdisjoint(NULLABLE)
         rows = table.select(keys)
         if not len(rows.drop_null() if drops else rows):
             reject()
-        return df.groupby(keys, dropna=drops)["i"].describe()
+        found = df.groupby(keys, dropna=drops)["i"].describe()
+        # If it has dropped a missing key, pandas can order the second key by appearance.
+        return found.sort_index() if module is pd and drops else found
 
     def looked_up(df: Any) -> Any:
         labels = [one for one in table[keys[0]].to_pylist() if one is not None]
@@ -574,7 +576,7 @@ def test_groups_by_several_keys(
             lambda: unstacked(df, module),
             lambda: df.sort_values("row").groupby(keys, dropna=dropna, sort=False)["i"].sum(),
             lambda: df.sort_values(["b", "row"], ascending=False).groupby(keys, sort=False).size(),
-            lambda: described(df),
+            lambda: described(df, module),
             lambda: groups["i"].value_counts(normalize=True).sort_index(),
             lambda: looked_up(df),
         ][which]()
@@ -873,6 +875,30 @@ def test_pivots(
         )  # fmt: skip
 
     both(world, table, apply)
+
+
+@pytest.mark.parametrize(
+    "apply",
+    [
+        lambda df, _: df.pivot_table(values="i", index="g", columns="k", margins=True),
+        lambda df, _: df.pivot_table(values=["i", "row"], index="g", columns="k", margins=True),
+        lambda df, module: module.crosstab(df["g"], df["k"], margins=True),
+    ],
+)
+def test_totals_of_a_pivot_whose_only_label_is_empty(apply: Callable[[Any, Any], Any]) -> None:
+    world, table = World("memory", LocalTransport(), 1), table_of(0, 1)
+    assert table["k"].to_pylist() == [""]
+    with world.session:
+        both(world, table, apply)
+
+
+@pytest.mark.parametrize("column", ["w", "k", "n"])
+def test_size_and_count_have_the_dtypes_of_pandas(column: str) -> None:
+    world, table = World("memory", LocalTransport(), 1), table_of(0, 6)
+    named = {"rows": (column, "size"), "known": (column, "count")}
+    with world.session:
+        ours = put(world, table).groupby("g").agg(**named).compute()
+    assert [*ours.dtypes] == [*as_pandas(table).groupby("g").agg(**named).dtypes]
 
 
 @family(pick([[-8, -2, 0, 3, 8], [0, 1, 2], 3]), st.booleans(), pick([None, False]), st.booleans(),

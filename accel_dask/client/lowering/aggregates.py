@@ -100,7 +100,7 @@ def result_type(func: str, dtype: DType) -> DType | None:
     Return None if the aggregate is not supported for that input type.
     """
     result = _result_type(func, dtype)
-    is_count = func == "nunique" or (func in _COUNTING and dtype.kind is Kind.STRING)
+    is_count = func == "nunique" or (func == "count" and dtype.kind is Kind.STRING)
     if result is None or not dtype.has_na or is_count:
         return result
     return dtypes.nullable(result)

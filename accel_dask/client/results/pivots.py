@@ -113,7 +113,8 @@ def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: 
         for value in dict.fromkeys(table.columns.get_level_values(0)):
             # Transposing gives the columns a common dtype, as in pandas.
             piece = table.T.loc[[value]].T
-            ends += [*by_column[value].reindex(table[value].columns, fill_value=missing)]
+            # `table[value]` would be a Series if its only label were the empty string.
+            ends += [*by_column[value].reindex(piece.columns.droplevel(0), fill_value=missing)]
             ends.append(total[value])
             piece[value, pivot.margins, *("",) * (len(column_keys) - 1)] = by_row[value]
             pieces.append(piece)
