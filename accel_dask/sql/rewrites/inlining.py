@@ -104,8 +104,8 @@ def projection_of(
         return None
     edits = list[Edit]()
     for column in own_nodes(select):
-        is_value = isinstance(column, exp.Column) and column.arg_key != "except_"
-        if is_value and not (column.is_star and column.parent is select):
+        is_listed = column.arg_key == "except_" or (column.parent is select and column.is_star)
+        if isinstance(column, exp.Column) and not is_listed:
             known, span = names.bindings.columns.get(id(column)), span_of(column)
             if known is None or span is None or (key := known[1].key_of(column)) is None:
                 return None
@@ -175,7 +175,7 @@ def starred(item: exp.Expr, select: exp.Select, names: Names) -> list[Key | None
         sources = scope.named(folded(item.text("table")))
         keys = [(sources[0], name) for name in sources[0].columns] if sources else [None]
     # A qualified name would exclude the column of only one table.
-    listed = [None if one.table else folded(one.name) for one in clauses_of(star, "except_")]
+    listed = [None if x.text("table") else folded(x.name) for x in clauses_of(star, "except_")]
     if len(excluded := {*listed} & {key[1] for key in keys if key}) < len(listed):
         return [None]
     return [key for key in keys if key is None or key[1] not in excluded] or [None]
