@@ -901,6 +901,23 @@ def test_size_and_count_have_the_dtypes_of_pandas(column: str) -> None:
     assert [*ours.dtypes] == [*as_pandas(table).groupby("g").agg(**named).dtypes]
 
 
+@pytest.mark.parametrize(("own", "other"), ["kw", "wk", "in", "ni", "by"])
+def test_replacing_with_another_column_gives_the_dtype_of_pandas(own: str, other: str) -> None:
+    def results(df: Any) -> list[Any]:
+        column, value, test = df[own], df[other], df["row"] > 3
+        return [
+            column.where(test, value),
+            column.fillna(value),
+            column.combine_first(value),
+            column.case_when([(test, value)]),
+        ]
+
+    world, table = World("memory", LocalTransport(), 1), table_of(0, 12)
+    with world.session:
+        ours = [one.compute().dtype for one in results(put(world, table))]
+    assert ours == [one.dtype for one in results(as_pandas(table))]
+
+
 @family(pick([[-8, -2, 0, 3, 8], [0, 1, 2], 3]), st.booleans(), pick([None, False]), st.booleans(),
         least=2)  # fmt: skip
 def test_cuts(

@@ -129,7 +129,9 @@ def filled(expr: Expr, value: Expr) -> Expr:
 
 
 def _like(value: Expr, column: Expr) -> Expr:
-    """Convert a literal `value` to the type of `column` if possible. Other values are unchanged."""
+    """Convert `value` to the type of `column`, if it is a suitable literal or both are strings."""
+    if column.dtype.kind is value.dtype.kind is Kind.STRING and not isinstance(value, Literal):
+        return retyped(value, column.dtype.has_na)
     if not isinstance(value, Literal) or value.value is None:
         return value
     if column.dtype.kind is Kind.CATEGORY:

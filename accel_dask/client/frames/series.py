@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import replace
 from numbers import Real
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -28,6 +28,7 @@ from accel_dask.client.lowering.expressions import (
     Key,
     call,
     literal,
+    retyped,
 )
 from accel_dask.client.lowering.nodes import Node, described
 from accel_dask.client.lowering.view import (
@@ -391,7 +392,12 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
             4    15.0
             Name: amount, dtype: float64
         """
-        return self.fillna(other)
+        return self.fillna(other)._nullable_like([other])
+
+    def _nullable_like(self, others: Iterable[Any]) -> Series:
+        """Return this series with a nullable dtype if one of `others` is a series with one."""
+        has_na = any(isinstance(one, Series) and one._expr.dtype.has_na for one in others)
+        return self._with(retyped(self._expr, has_na=True)) if has_na else self
 
     def isin(self, values: Any) -> Series:
         """Return whether each value is in `values`, which is a list or any lazy series.
@@ -493,7 +499,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         result = self
         for condition, value in reversed(caselist):
             result = result.mask(condition, value)
-        return result
+        return result._nullable_like(value for _, value in caselist)
 
     def replace(self, to_replace: Any, value: Any = None) -> Series:
         """Replace the values given in `to_replace` with `value`.
