@@ -50,7 +50,7 @@ _GRAMMAR: Final = {
         dpm SELECT sum(fee) AS a FROM (SELECT *, row_number() OVER (PARTITION BY code ORDER BY id DESC) AS n FROM {table} t) s WHERE n = 1
         d!  SELECT list(fee ORDER BY fee)[CAST(floor(0.9 * (count(fee) - 1)) + 1 AS BIGINT)] + list(fee ORDER BY fee)[CAST(floor(0.9 * (count(fee) - 1)) + 1 AS BIGINT)] AS p FROM {table} t WHERE {filter}
         dpm SELECT count(*) AS n FROM {table} t JOIN {table} u USING (id) WHERE t.fee > {count} AND u.day < {date}
-        dpm SELECT count(*) AS n FROM (SELECT {value} AS v FROM {table} t WHERE {filter} LIMIT {count}) s
+        dpm SELECT count(v IS NULL) AS n FROM (SELECT {value} AS v FROM {table} t WHERE {filter} LIMIT {count}) s
         dpm SELECT ward FROM {table} t WHERE {filter} EXCEPT SELECT ward FROM wards w WHERE {ward}
         dpm SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t) s WHERE {hidden} > {label}
         d!  SELECT max({hidden}) AS m FROM (SELECT region AS {hidden} FROM {table} t WHERE fee > {count}) wrapped
