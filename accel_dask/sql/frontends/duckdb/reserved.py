@@ -43,9 +43,10 @@ def check_names(names: Sequence[exp.Identifier], lexemes: Sequence[Lexeme]) -> N
             to write the name.
     """
     before = {lexeme.start: previous.text.lower() for previous, lexeme in pairwise(lexemes)}
+    prefixes = {lexeme.start for lexeme, following in pairwise(lexemes) if following.text == ":"}
     for name in names:
         word, start = str(name.this), name.meta.get("start")
-        is_alias = isinstance(name.parent, exp.Alias)
+        is_alias = isinstance(name.parent, exp.Alias) and start not in prefixes  # as in `day: x`
         if start not in before or before[start] == "." or not isinstance(name.parent, _NAMED):
             continue
         if is_alias and before[start] == "as":

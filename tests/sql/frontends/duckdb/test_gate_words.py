@@ -34,6 +34,7 @@ SELECT sum({w}), count(DISTINCT {w}), coalesce({w}, 1) FROM t GROUP BY {w}, x
 SELECT t.{w}, t.{w} < 3, s.{w} FROM t
 SELECT x AS {w} FROM t
 SELECT x {w} FROM t
+SELECT {w}: x FROM t
 SELECT {w}.x FROM t AS {w}
 SELECT {w}.x FROM t {w}
 SELECT a.x FROM t a JOIN t b USING ({w})
@@ -144,6 +145,11 @@ def test_a_word_of_sql_as_a_name_is_told_with_its_place_and_the_remedy(
 ) -> None:
     with pytest.raises(InvalidQuery, match=f"{place}, .*{remedy}"):
         parse(sql, CONTEXT.tenant, CONTEXT.quota)
+
+
+def test_unit_is_a_name_before_a_colon() -> None:
+    assert is_accepted("SELECT month: month(d), day : 1 FROM t")
+    assert not is_accepted("SELECT x month, [1][1:] FROM t")
 
 
 def test_any_word_is_a_name_after_dot_or_as() -> None:
