@@ -884,6 +884,9 @@ _PARTS: Final[dict[str, Callable[[datetime], int]]] = {
     "quarter": lambda time: (time.month + 2) // 3,
     "dow": lambda time: time.isoweekday() % 7,
     "isodow": datetime.isoweekday,
+    "isoyear": lambda time: time.isocalendar().year,
+    "week": lambda time: time.isocalendar().week,
+    "yearweek": lambda time: 100 * time.isocalendar().year + time.isocalendar().week,
 }
 _CASTS: Final[dict[exp.DType, Callable[[Constant], Constant]]] = {
     exp.DType.DATE: partial(_as_time, DATE),

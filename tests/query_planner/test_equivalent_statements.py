@@ -110,6 +110,25 @@ def test_layout_does_not_hide_a_period(gateway: PlanningGateway, condition: str)
     assert gateway.world.relation(plan).fetchall() == expected.fetchall()
 
 
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+@pytest.mark.parametrize(
+    ("shift", "is_whole"),
+    [
+        ("INTERVAL '1 day' * extract(dow FROM started)::INT", True),
+        ("service * INTERVAL '2 hours'", True),
+        ("service * INTERVAL '50 minutes'", False),
+        ("INTERVAL '1 hour' * (service * 0.5::FLOAT8)", False),
+    ],
+)
+def test_shift_by_whole_buckets_keeps_the_rollup(
+    gateway: PlanningGateway, dialect: str, shift: str, is_whole: bool
+) -> None:
+    sql = f"SELECT (started - {shift})::DATE, count(*) FROM requests GROUP BY 1 ORDER BY 1"
+    plan = gateway.plan(sql, dialect)
+    assert bool(plan.datasets[0].rollup) == is_whole
+    assert gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
+
+
 @pytest.mark.parametrize("kind", ["TIMESTAMP", "TIMESTAMPTZ"])
 @pytest.mark.parametrize(
     "test",

@@ -46,6 +46,7 @@ RULES: Final = {
         CAST({n} AS DECIMAL(18,0)) | ({d} - {d}) | year({t}) | extract(dow FROM {d}) | epoch({t})
         date_part('{u}', {t}) | isodow({t}) | quarter({d}) | epoch_us({t}) | least({n}, {n})
         CASE WHEN {b} THEN {n} ELSE {n} END | CAST(CAST({n} AS VARCHAR) AS DOUBLE)
+        week({t}) | extract(week FROM {t}) | date_part('isoyear', {t}) | yearweek({t})
         round({n}) | CAST({n} AS DECIMAL(6, 2)) | epoch_us({i}) | ({n} / {n}) | floor({n})""",
     "s": """concat({s}, {n}) | ({s}||{d}) | strftime({t}, '%Y-%m-%d')
         strftime({t}, '%Y-%m-01 %H:00') | strftime({d}, '%b %Y') | CAST({d} AS VARCHAR)

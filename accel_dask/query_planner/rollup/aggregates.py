@@ -195,8 +195,8 @@ class AggregateRewrite:
         if stored := self._stored(measure):
             return stored
         assert node is not None, "every rollup stores count(*)"
-        if function == "count" and self._is_never_null(node):
-            return self._partial(COUNT)
+        if function == "count" and (self._is_required(node) or self._is_never_null(node)):
+            return self._stored(COUNT, counts_padding=self._is_never_null(node))
         if self._is_fixed(node):
             return self._of_fixed(function, node, kind)
         if choice and not self._is_fixed(choice.condition):
@@ -275,15 +275,20 @@ class AggregateRewrite:
             sums.append(Sql("-CAST({} AS {})" if is_negative else "CAST({} AS {})", product, kind))
         return Sql("({})", joined(" + ", sums))
 
-    def _stored(self, measure: Measure) -> str:
-        """Return SQL that reads `measure`, or an empty string if the rollup does not store it."""
+    def _stored(self, measure: Measure, *, counts_padding: bool = True) -> str:
+        """Return SQL that reads `measure`, or an empty string if the rollup does not store it.
+
+        `counts_padding` is whether `count(*)` includes the rows of NULLs that an outer join adds.
+        """
         node = measure.argument
         if not self._can_be_stored(node) or (column := self.contents.stored(measure)) is None:
             return ""
         self.measures.add(measure)
         sql = _converted(qualified(self.table, column.name), Type.of(column.type), measure.type)
         if self.contents.is_optional and measure.function == "count":
-            return Sql("coalesce({}, 1)" if node is None else "coalesce({}, 0)", sql)
+            return Sql(
+                "coalesce({}, 1)" if node is None and counts_padding else "coalesce({}, 0)", sql
+            )
         return sql
 
     def row_count(self) -> str:
@@ -337,10 +342,14 @@ class AggregateRewrite:
 
     def _is_never_null(self, node: Expression) -> bool:
         if node.operator == "COLUMN":
-            return not node.table and self.contents.is_never_null(node)
+            return self._is_required(node) and not self.contents.is_optional
         if node.operator == "CAST":
             return self._is_never_null(node.operands[0])
         return node.operator in {"NUMBER", "STRING"}
+
+    def _is_required(self, node: Expression) -> bool:
+        """Return whether `node` is a column that only an outer join can make NULL."""
+        return node.operator == "COLUMN" and not node.table and self.contents.is_never_null(node)
 
     def _is_fixed(self, node: Expression) -> bool:
         return all(column.table or self.contents.is_dimension(column) for column in node.columns)

@@ -20,6 +20,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from fractions import Fraction
+from itertools import permutations
 from typing import Final, Literal
 
 from sqlglot import exp
@@ -455,7 +456,7 @@ class BucketProof:
             unit = called(interval)[3:] if called(interval).startswith("to_") else ""
             if isinstance(interval, exp.Interval) and isinstance(interval.this, exp.Paren):
                 unit = interval.text("unit").lower()
-            months, length = UNITS.get(unit.removesuffix("s"), (0, 0))
+            months, length = self._factor(interval) or UNITS.get(unit.removesuffix("s"), (0, 0))
             if not months and length <= SECOND:
                 return None  # only a number of seconds or less can have a fraction
             time = replace(time, range=None)  # any whole number of these units
@@ -463,6 +464,17 @@ class BucketProof:
             return None
         reach = abs(length) + abs(months) * 31 * DAY_MICROSECONDS
         return replace(time, range=_widened(time.range, reach))
+
+    def _factor(self, node: exp.Expr) -> tuple[int, int] | None:
+        """Return the `_interval` that `node` multiplies by an integer, if it is such a product."""
+        operands = [*node.iter_expressions()] if isinstance(node, exp.Mul) else []
+        for interval, factor in permutations(operands, 2):
+            number = factor.unnest()
+            if isinstance(number, exp.Cast) and declared_type(number.to) == DOUBLE:
+                number = number.this
+            if self._names.type_of(number).kind is Kind.INTEGER:
+                return _interval(interval)
+        return None
 
     def _product(self, node: exp.Binary) -> _Value:
         value, factor = self._of(node.this), self._number(node.expression)

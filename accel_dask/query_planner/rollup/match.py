@@ -183,8 +183,7 @@ class Fact:
     def is_never_null(self, column: Expression) -> bool:
         known = self.columns.get(folded(column.value))
         # NaN is loaded as NULL.
-        is_required = known is not None and not known.nullable and known.type not in FLOATS
-        return is_required and not self.is_optional
+        return known is not None and not known.nullable and known.type not in FLOATS
 
 
 def _described(function: str, arguments: list[exp.Expr]) -> str:
@@ -543,7 +542,8 @@ class RollupMatch:
                 self._check_inside(function, fact)
                 return None
         if new is None and row.name == "count" and arguments:
-            new = self._counted(arguments[0], suffix, fact)
+            with suppress(MissingDimension, TooFine):  # The usual remedy is a measure here too.
+                new = self._counted(arguments[0], suffix, fact)
         if new is None:
             aggregate = _described(called(function) or row.name, arguments or [])
             raise MissingMeasure(aggregate, is_padded=self._is_optional and bool(row.rollup))

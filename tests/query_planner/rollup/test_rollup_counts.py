@@ -308,3 +308,22 @@ def test_a_key_is_counted_from_a_dictionary_or_from_the_dimensions_that_replace_
             assert (
                 gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
             )
+
+
+@pytest.mark.parametrize("join", ["JOIN", "LEFT JOIN", "FULL JOIN"])
+def test_count_of_a_required_column_is_the_stored_row_count(
+    join: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def column(name: str, type: str) -> Column:  # noqa: A002 - the name of the field
+        return Column(name=name, type=type, nullable=name != "id")
+
+    monkeypatch.setattr("planner_spread_world.Column", column)
+    source = f"products p {join} sales s ON p.product = s.product + 3"
+    sql = f"SELECT p.product, count(id), count(*) FROM {source} GROUP BY 1 ORDER BY 1"
+    with planning_gateway(1, {"sales": ["rows: product; count(*)"]}) as gateway:
+        plan = gateway.plan(sql)
+        assert "rows" in [used.rollup for used in plan.datasets]
+        assert gateway.world.relation(plan).fetchall() == gateway.world.plain.sql(sql).fetchall()
+        nullable = gateway.plan(sql.replace("count(id)", "count(discount)"))
+        assert not any(used.rollup for used in nullable.datasets)
+        assert "count(discount) is not a measure" in str(nullable.misses)

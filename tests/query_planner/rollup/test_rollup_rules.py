@@ -164,7 +164,7 @@ might be correlated | select count(*) from flights f where exists (select 1 from
 might be correlated | select count(*) from flights f, (select f.carrier + 1 as next) n where next > 2
 individual rows | with f as (select x from flights where flag) select count(*) from f union all select x from f
 carrier is a column of several tables | select carrier, count(*) from flights f, airlines a where f.carrier = a.carrier group by f.carrier, 1
-random function | select count(*) from flights where random() < 2
+calls random() | select count(*) from flights where random() < 2
 name f | select f, count(*) from flights f group by 1
 y is not a dimension | select s.y, count(*) from flights group by 1
 dot syntax | select (s).y, count(*) from flights group by 1
