@@ -542,7 +542,8 @@ class RollupMatch:
                 self._check_inside(function, fact)
                 return None
         if new is None and row.name == "count" and arguments:
-            with suppress(MissingDimension, TooFine):  # The usual remedy is a measure here too.
+            is_measure = isinstance(arguments[0], exp.Column)
+            with suppress(*(MissingDimension, TooFine) if is_measure else ()):
                 new = self._counted(arguments[0], suffix, fact)
         if new is None:
             aggregate = _described(called(function) or row.name, arguments or [])
