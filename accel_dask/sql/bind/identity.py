@@ -116,7 +116,7 @@ def _symbols(root: exp.Expr, scope: SelectScope | None) -> Iterator[Hashable]:
             key = None if is_nested or scope is None else scope.underlying(node)
             yield key or (exp.Column, *(folded(part.name) for part in node.parts))
         elif isinstance(node, exp.Placeholder):
-            yield exp.Placeholder, node.this or id(node)  # each `?` is a different parameter
+            yield exp.Placeholder, node.this or id(node)
         elif isinstance(node, exp.Literal | exp.Identifier):
             yield type(node).__name__, node.is_string, node.this
         else:
