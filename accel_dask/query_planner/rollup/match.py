@@ -261,8 +261,7 @@ class RollupMatch:
         if not is_grouped and self._has_window():
             raise NoMatch("the query has a window function over individual rows", _AGGREGATE)
         if not (is_grouped or clauses_of(select, "having", "distinct") or is_read_as_set(select)):
-            if self._is_aggregated_later():
-                raise NoMatch("the table is in a subquery that cannot be merged", _UNWRAP)
+            self._check_readers()
             pivots = (one for one in text.parsed.find_all(exp.Pivot) if not one.unpivot)
             sources = (one.this or one.parent for one in pivots)
             owners = (cte_of(one) if isinstance(one, exp.Table) else one for one in sources)
@@ -401,8 +400,7 @@ class RollupMatch:
                     "between a row policy and a condition that could fail",
                     "under a row policy, use only leakproof conditions",
                 )
-            if self._is_aggregated_later():
-                raise NoMatch("the table is in a subquery that cannot be merged", _UNWRAP)
+            self._check_readers()
             raise NoMatch("the query selects all columns with *", _AGGREGATE)
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
@@ -424,11 +422,12 @@ class RollupMatch:
         nodes = (node for item in self._select.expressions for node in own_nodes(item))
         return any(map(self._scope.resolve, nodes))
 
-    def _is_aggregated_later(self) -> bool:
-        """Return whether another SELECT aggregates the rows of this one, or of its UNION."""
+    def _check_readers(self) -> None:
+        """Raise `NoMatch` if another SELECT aggregates the rows of this one, or of its UNION."""
         query = outermost(self._select, exp.SetOperation)
         readers = filter(None, map(own_select, readers_of(query, self._bound)))
-        return any(calls_in(item) for reader in readers for item in reader.expressions)
+        if any(calls_in(item) for reader in readers for item in reader.expressions):
+            raise NoMatch("the table is in a subquery that cannot be merged", _UNWRAP)
 
     def _has_window(self) -> bool:
         nodes = self._own_nodes() if self._text.parsed.find_all(exp.Window) else ()

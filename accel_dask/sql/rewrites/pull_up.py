@@ -197,10 +197,7 @@ def _unsorted(select: exp.Select, body: exp.Select, names: Names) -> list[Edit]:
     require(all(_is_valid_key(key.this, body, names) for key in order.expressions))
     require(_ignores_order(select) and not is_part_of_name(select))
     require(not any(map(calls_in, body.expressions)))
-    text, (start, end) = (
-        SplicedText(names.parsed),
-        required_span(body),
-    )
+    text, (start, end) = SplicedText(names.parsed), required_span(body)
     last = max(required_span(one)[1] for one in body.iter_expressions() if one is not order)
     return [Edit(start=start, end=end, replacement=text.cut(start, last))]
 

@@ -274,8 +274,9 @@ class _Rewrite(Inference):
         if name in self._columns:
             return next(iter(self._columns[name]))
         # In `sum(x) AS x`, the type comes from another alias. `conversions` checks that all agree.
-        others = (one for one in self._aliases[name] if self._known.get(id(one), (one, True))[1])
-        return self._kind(next(others, self._aliases[name][0]))
+        aliases = self._aliases[name]
+        usable = (one for one in aliases if id(one) not in self._known or self.of(one))
+        return self._kind(next(usable, aliases[0]))
 
     def _query(self, node: exp.Query) -> Type:
         """Return the type of a subquery's result."""
