@@ -12,6 +12,7 @@ import math
 import operator
 import re
 from collections.abc import Callable, Container, Iterable, Sequence
+from contextlib import suppress
 from datetime import date, datetime, timedelta
 from decimal import ROUND_HALF_UP, Decimal
 from functools import partial
@@ -89,6 +90,12 @@ _ABBREVIATIONS: Final = {
     "d": "day", "w": "week", "mon": "month", "y": "year", "yr": "year", "ms": "millisecond",
     "secs": "second", "mins": "minute", "hrs": "hour", "mons": "month", "yrs": "year",
 }  # fmt: skip
+_ATOM: Final = re.compile(r"[$^]|(?:[\w :-]|\\[dDs.]|\[-?(?:[\w+:.]|\\d)+\])[?*+]?", re.ASCII)
+"""An anchor, or one character of a regular expression with its quantifier."""
+_GROUP: Final = re.compile(r"\(([^()]*)\)")
+_MAX_SEARCHED: Final = 32
+"""The most characters in a regular expression, and in the string that it searches."""
+_MAX_ATOMS: Final = 8
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _SIGNED_NUMBER: Final = re.compile(r"-?\d+(?:\.(\d+))?", re.ASCII)
 _DECIMAL: Final = re.compile(r"(?=.{2,19}$)\d*\.\d*", re.ASCII)
@@ -117,9 +124,10 @@ class Constant(Struct, frozen=True, order=True):
     """A constant value and its kind.
 
     `kind` is `integer`, `decimal`, `double`, `string` (an untyped literal), `text`, `boolean`,
-    `date`, `timestamp`, `timestamptz`, `interval` or `null`. A `wide decimal` has a precision of
-    38. Times are in microseconds since 1970, and an interval is in microseconds plus `months`. An
-    item of an IN list can also be a `uuid`, or the `sort key` of the string `value`.
+    `date`, `timestamp`, `timestamptz`, `time`, `interval` or `null`. A `wide decimal` has a
+    precision of 38. Times are in microseconds since 1970 or midnight, and an interval is in
+    microseconds plus `months`. An item of an IN list can also be a `uuid`, or the `sort key` of the
+    string `value`.
     """
 
     kind: str
@@ -132,6 +140,13 @@ class Constant(Struct, frozen=True, order=True):
 
 
 NULL: Final = Constant("null", 0)
+
+
+class _TypedNull(Constant, frozen=True):
+    """A NULL whose type affects the type of a CASE or COALESCE. It never leaves `evaluator`."""
+
+    like: Constant | None = None
+    """A value of the same type, if that is known."""
 
 
 def instant(text: str, *, has_zone: bool = False) -> int | None:
@@ -248,15 +263,19 @@ def evaluator(
     except _UNKNOWN:
         return lambda _: None
     if isinstance(compute, Constant):
-        return _callable(compute)
+        return lambda _: _unless_typed_null(compute)
 
     def evaluate(values: Values) -> Constant | None:
         try:
-            return compute(values) if values else None
+            return _unless_typed_null(compute(values)) if values else None
         except _UNKNOWN:
             return None
 
     return evaluate
+
+
+def _unless_typed_null(value: Constant) -> Constant | None:
+    return None if isinstance(value, _TypedNull) else value
 
 
 def _compiled(node: exp.Expr, options: _Options) -> _Compiled | Constant:
@@ -398,17 +417,19 @@ def operation_of(node: exp.Expr) -> _Operation | None:
             value = NULL if isinstance(node, exp.Null) else _boolean(bool(node.this))
             return lambda: value, ()
         case exp.Cast() if len(operands) == 2 and (cast := _cast(node.to)):
-            return cast, [node.this]  # TRY_CAST differs only where CAST fails
+            # TRY_CAST differs only where CAST fails.
+            return partial(_unless_null, cast), [node.this]
         case exp.Interval() if node.this is not None:
             unit = "" if is_whole_string(node) else _unit(node.args.get("unit"))
             return partial(_interval_of, unit), [node.this]
-        case exp.Case() if node.this is None:
-            pairs = [part for one in node.args["ifs"] for part in (one.this, one.args["true"])]
-            return _case, [*pairs, node.args.get("default") or exp.Null()]
+        case exp.Case():
+            parts = [part for one in node.args["ifs"] for part in (one.this, one.args["true"])]
+            parts.append(node.args.get("default") or exp.Null())
+            return (_simple_case, [node.this, *parts]) if node.this else (_case, parts)
         case exp.Coalesce() | exp.Greatest() | exp.Least():
             return partial(_choice, _CHOICES[type(node)]), operands
         case exp.Is() if isinstance(node.expression, exp.Null) and not node.args.get("negate"):
-            return lambda value: _boolean(value is NULL), [node.this]
+            return lambda value: _boolean(_is_null(value)), [node.this]
         case _:
             return _operation_with_word(node, operands)
 
@@ -419,6 +440,8 @@ def _operation_with_word(node: exp.Expr, operands: Sequence[exp.Expr]) -> _Opera
         old, new = (one.name for one in operands[1:])
         may_grow = not old or len(new) > len(old)
         return None if may_grow else (partial(_replace, old, new), [node.this])
+    if called(node) == "regexp_replace" and len(operands) == 3 and all(map(_is_word, operands[1:])):
+        return partial(_unless_null, partial(_unmatched, operands[1].name)), [node.this]
     function = _WITH_WORD.get(called(node) or node.key)
     if function is None or len(operands) != 2:
         return None
@@ -462,6 +485,24 @@ def _numeral(text: str) -> Constant:
     if _DOUBLE.fullmatch(text):
         return _double(float(text))
     return _decimal(Decimal(text)) if _DECIMAL.fullmatch(text) else _unknown()
+
+
+def _null(like: Constant | None) -> Constant:
+    return _TypedNull("typed null", 0, like=like)
+
+
+def _is_null(value: Constant) -> bool:
+    return value is NULL or isinstance(value, _TypedNull)
+
+
+def _unless_null(function: Callable[[Constant], Constant], value: Constant) -> Constant:
+    """Apply a function that returns NULL for NULL, and has one result type."""
+    if not _is_null(value):
+        return function(value)
+    for example in _EXAMPLES:
+        with suppress(*_UNKNOWN):
+            return _null(function(_string(example)))
+    return _null(None)
 
 
 def _boolean(value: bool) -> Constant:
@@ -535,6 +576,12 @@ def _as_time(kind: str, value: Constant) -> Constant:
     return _time(kind, at - at % DAY_MICROSECONDS if kind == DATE and at is not None else at)
 
 
+def _as_time_of_day(value: Constant) -> Constant:
+    text = f"1970-01-01 {_of(_STRINGS, value)}"
+    at = instant(text) if _ISO_TIME.fullmatch(text) else None
+    return _unknown() if at is None else Constant("time", at)
+
+
 def _as_integer(bits: int, value: Constant) -> Constant:
     if isinstance(number := value.value, Decimal):
         return _integer(int(number.to_integral_value(ROUND_HALF_UP)), bits)
@@ -561,6 +608,8 @@ def _as_decimal(sizes: Sequence[str], value: Constant) -> Constant:
 def _as_text(value: Constant) -> Constant:
     if value.kind == DATE:
         return _strftime("%Y-%m-%d", value)
+    if isinstance(value.value, Decimal) and not _scale(value.value):
+        return Constant("text", str(int(value.value)))
     return Constant("text", str(_of({*_STRINGS, "integer"}, value)))
 
 
@@ -628,6 +677,8 @@ def _arithmetic(function: Callable[[Any, Any], Any], left: Constant, right: Cons
 def _add(left: Constant, right: Constant) -> Constant:
     if right.kind in TIMES:
         left, right = right, left
+    if (left.kind, right.kind) == (DATE, "time"):
+        return Constant(TIMESTAMP, int(left.value) + int(right.value))
     if left.kind in TIMES:
         return _shifted(left, right, 1)
     if left.kind == right.kind == "interval":
@@ -714,15 +765,32 @@ def _on_ascii(function: Callable[..., str], *operands: Constant) -> Constant:
 
 
 def _unless_equal(value: Constant, other: Constant) -> Constant:
-    """Compute `nullif`, unless its result is NULL."""
-    if value.value == other.value:
-        _unknown()
+    """Compute `nullif`."""
     is_integer = value.kind == other.kind == "integer"
-    return value if is_integer else _on_ascii(lambda text, _: text, value, other)
+    result = value if is_integer else _on_ascii(lambda text, _: text, value, other)
+    return _null(result) if value.value == other.value else result
 
 
 def _replace(old: str, new: str, text: Constant) -> Constant:
     return _on_ascii(lambda value: value.replace(old, new), text)
+
+
+def _unmatched(pattern: str, text: Constant) -> Constant:
+    """Compute `regexp_replace` if `pattern` is a sequence of `_ATOM`s that `text` does not match.
+
+    The search follows all candidates at once, because backtracking can take exponential time.
+    """
+    value = _of(_STRINGS, text)
+    is_short = max(len(pattern), len(value)) <= _MAX_SEARCHED
+    atoms = _ATOM.findall(pattern) if is_short and value.isascii() and value.isprintable() else ()
+    if not 0 < len(atoms) <= _MAX_ATOMS or "".join(atoms) != _GROUP.sub(r"\1", pattern):
+        _unknown()
+    ends = {*range(len(value) + 1)}
+    for atom in atoms:
+        least = 0 if atom[-1] in "$^?*" else 1
+        matches = map(partial(re.compile(atom).match, value), ends)
+        ends = {end for one in matches if one for end in range(one.start() + least, one.end() + 1)}
+    return _unknown() if ends else Constant("text", value)
 
 
 def _left(text: Constant, length: Constant) -> Constant:
@@ -749,28 +817,45 @@ def _logical(function: Callable[..., int], *operands: Constant) -> Constant:
 
 def _unified(options: Sequence[Constant]) -> list[Constant]:
     """Convert the possible results of CASE or COALESCE to their common type."""
-    known = [one for one in options if one is not NULL]
-    kinds, bits = {one.kind for one in known}, {one.bits for one in known}
-    if kinds and kinds <= TIMES:
-        kind = max(kinds, key=(DATE, TIMESTAMP, TIMESTAMPTZ).index)
-        return [one if one is NULL else Constant(kind, one.value) for one in options]
-    if kinds == {"text"}:
-        return [*options]
-    if kinds == _INTEGERS and min(bits) >= 32:
-        return [one if one is NULL else _integer(int(one.value), max(bits)) for one in options]
-    return _unknown()
+    typed = [
+        one.like or _unknown() if isinstance(one, _TypedNull) else one
+        for one in options
+        if one is not NULL
+    ]
+    kinds, bits = {one.kind for one in typed}, {one.bits for one in typed}
+    convert: Callable[[Constant], Constant]
+    if kinds & TIMES and kinds <= {*TIMES, "string"}:
+        convert = partial(_as_time, max(kinds & TIMES, key=(DATE, TIMESTAMP, TIMESTAMPTZ).index))
+    elif kinds and kinds <= _STRINGS:
+        convert = _as_text
+    elif kinds == {"interval"}:
+        convert = partial(_interval_of, "")
+    elif kinds == _INTEGERS and min(bits) >= 32:
+        convert = partial(_as_integer, max(bits))
+    else:
+        _unknown()
+    return [_null(convert(typed[0])) if _is_null(one) else convert(one) for one in options]
 
 
 def _case(*operands: Constant) -> Constant:
     """Compute a CASE. The operands are pairs of a condition and a result, and then the default."""
     *results, default = _unified([*operands[1::2], operands[-1]])
     truths = [one is not NULL and _of({"boolean"}, one) for one in operands[:-1:2]]
-    result = next(compress(results, truths), default)
-    return _unknown() if result is NULL else result  # NULL would lose the type of the CASE.
+    return next(compress(results, truths), default)
+
+
+def _simple_case(subject: Constant, *operands: Constant) -> Constant:
+    """Compute a CASE that compares `subject` with the first operand of each pair."""
+    parts = [*operands]
+    parts[:-1:2] = [_compare(operator.eq, subject, one) for one in operands[:-1:2]]
+    return _case(*parts)
 
 
 def _choice(function: Callable[[list[Constant]], Constant], *operands: Constant) -> Constant:
-    return function([one for one in _unified(operands) if one is not NULL])
+    options = _unified(operands)
+    if function in {min, max} and any(one.kind == "interval" for one in options):
+        _unknown()
+    return function([one for one in options if not _is_null(one)] or options[:1])
 
 
 # Functions
@@ -878,6 +963,8 @@ def _is_finite(is_wanted: bool, time: Constant) -> Constant:
     return _boolean(is_wanted) if time.kind in TIMES else _unknown()
 
 
+_EXAMPLES: Final = ("2000-01-01", "1", "1 day")
+"""A string for each type that `_unified` supports."""
 _FIELD_WIDTHS: Final = {"Y": 4, "m": 2, "d": 2, "H": 2, "M": 2, "S": 2, "f": 6}
 _PARTS: Final[dict[str, Callable[[datetime], int]]] = {
     **{part: operator.attrgetter(part) for part in ("year", "month", "day", "hour", "minute")},
@@ -892,6 +979,7 @@ _CASTS: Final[dict[exp.DType, Callable[[Constant], Constant]]] = {
     exp.DType.DATE: partial(_as_time, DATE),
     **dict.fromkeys(TIMESTAMP_TYPES, partial(_as_time, TIMESTAMP)),
     exp.DType.TIMESTAMPTZ: partial(_as_time, TIMESTAMPTZ),
+    exp.DType.TIME: _as_time_of_day,
     exp.DType.INTERVAL: partial(_interval_of, ""),
     exp.DType.TINYINT: partial(_as_integer, 8),
     exp.DType.SMALLINT: partial(_as_integer, 16),

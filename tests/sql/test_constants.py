@@ -47,26 +47,36 @@ RULES: Final = {
         date_part('{u}', {t}) | isodow({t}) | quarter({d}) | epoch_us({t}) | least({n}, {n})
         CASE WHEN {b} THEN {n} ELSE {n} END | CAST(CAST({n} AS VARCHAR) AS DOUBLE)
         week({t}) | extract(week FROM {t}) | date_part('isoyear', {t}) | yearweek({t})
+        nullif({n}, {n}) | coalesce(nullif({n}, {n}), {n}) | coalesce(NULL::BIGINT, {n})
+        coalesce(NULL::DOUBLE, {n}) | CASE {s} WHEN {s} THEN {n} WHEN {s} THEN {n} ELSE {n} END
         round({n}) | CAST({n} AS DECIMAL(6, 2)) | epoch_us({i}) | ({n} / {n}) | floor({n})""",
     "s": """concat({s}, {n}) | ({s}||{d}) | strftime({t}, '%Y-%m-%d')
         strftime({t}, '%Y-%m-01 %H:00') | strftime({d}, '%b %Y') | CAST({d} AS VARCHAR)
         lower({s}) | upper({s}) | left({s}, {n}) | nullif({s}, {s})
-        replace({s}, 'a', 'B') | replace({s}, '', '') | replace({s}, '0', '')""",
+        replace({s}, 'a', 'B') | replace({s}, '', '') | replace({s}, '0', '')
+        coalesce({s}, {s}) | CASE {n} WHEN {n} THEN {s} END | CAST({n} AS VARCHAR) | NULL::TEXT
+        least({s}, {s}) | CAST(CAST({n} AS DECIMAL(18,0)) AS VARCHAR)""",
     "d": """({d} + {n}) | ({n} + {d}) | ({d} - {n}) | CAST({t} AS DATE) | date({t}) | last_day({t})
         make_date({n}, {n}, {n}) | make_date(2024, 2, {n}) | date_add({d}, {n})
-        CASE WHEN {b} THEN {d} END | coalesce(NULL, {d}, {d}) | '2024-01-31 10:00'::DATE""",
+        CASE WHEN {b} THEN {d} END | coalesce(NULL, {d}, {d}) | '2024-01-31 10:00'::DATE
+        NULL::DATE | coalesce(CAST(nullif({s}, '') AS DATE), {d}) | coalesce({d}, {d})
+        coalesce('2024-01-31 10:00', {d})""",
     "t": """{d} | ({t} + {i}) | ({t} - {i}) | ({i} + {d}) | ({d} - {i}) | date_trunc('{u}', {t})
         date_trunc('{u}s', {d}) | ({t})::TIMESTAMP | CAST({t} AS TIMESTAMPTZ) | to_timestamp({n})
         timezone('UTC', {t}) | ({t} AT TIME ZONE 'utc') | timezone('Asia/Tokyo', {t})
         make_timestamp(2024, 1, 31, {n}, {n}, {n}) | make_timestamptz({n}, 2, 3, 4, 5, {n})
         make_timestamp({n}) | epoch_ms({n}) | if({b}, {t}, {d}) | greatest({t}, {t})
         CASE WHEN {b} THEN {t} WHEN {b} THEN NULL ELSE {t} END | date_add({t}, {i})
-        time_bucket({i}, {t}) | CAST({s} AS TIMESTAMP)""",
+        time_bucket({i}, {t}) | CAST({s} AS TIMESTAMP) | ({d} + TIME '10:30')
+        (TIME '23:59:59.5' + {d}) | ({t} + CAST({s} AS TIME)) | NULL::TIMESTAMPTZ
+        coalesce({t}, {t}) | coalesce(NULL::TIMESTAMP, '2024-01-31 10:00', {d})
+        CASE WHEN {b} THEN '2024-01-31 10:00+02' ELSE {t} END""",
     "i": """({i} + {i}) | ({i} - {i}) | (- {i}) | ({n} * {i}) | ({i} * {n}) | INTERVAL ({n}) {u}
-        to_{u}s({n}) | CAST({n}||' {u}s' AS INTERVAL)""",
+        to_{u}s({n}) | CAST({n}||' {u}s' AS INTERVAL) | greatest({i}, {i})
+        CASE {s} WHEN {s} THEN {i} ELSE {i} END | coalesce(NULL::INTERVAL, {i})""",
     "b": """{n} < {n} | {t} >= {t} | {n} = {n} | ({b} AND {b}) | ({b} OR {b}) | (NOT {b})
         {n} BETWEEN {n} AND {n} | isinf({t}) | isfinite({d}) | {t} IS NULL
-        {s} = {s} | {s} < {s}""",
+        {s} = {s} | {s} < {s} | {s} IS NULL | {n} IS NULL""",
 }  # fmt: skip
 UNITS: Final = [
     "microsecond",
@@ -174,6 +184,22 @@ def test_difference_of_timestamps_has_duckdbs_days(
         assert engine.execute(f"SELECT day({expression})").fetchall() == [(value.days,)]
 
 
+def test_string_is_unchanged_only_if_duckdb_finds_no_match(
+    engine: duckdb.DuckDBPyConnection,
+) -> None:
+    rng, known = random.Random(1), 0
+    atoms = [*"12:-^$()|.?*+ ", r"\d", r"\D", r"\s", r"\.", r"[\d.]", "[-+]", "[^1]", "{2}"]
+    for _ in range(600):
+        pattern = "".join(rng.choices(atoms, k=rng.randint(0, 5)))
+        text = "".join(rng.choices("12:-+. a", k=rng.randint(0, 6)))
+        value, _ = evaluated(expression := f"regexp_replace('{text}', '{pattern}', '')")
+        if value is not None:
+            known += 1
+            check(engine, expression, value)
+            assert not engine.sql(f"SELECT regexp_matches('{text}', '{pattern}')").fetchall()[0][0]
+    assert known > 100
+
+
 def test_random_expressions_have_duckdbs_value(engine: duckdb.DuckDBPyConnection) -> None:
     rng, known = random.Random(1), 0
     for _ in range(600):
@@ -200,6 +226,10 @@ def test_random_expressions_have_duckdbs_value(engine: duckdb.DuckDBPyConnection
         ("to_timestamp(CAST('1700000000.0' AS DOUBLE))", []),
         ("CASE WHEN 30 > 0 AND 2024 BETWEEN 0 AND 9999 THEN make_date(2024, 1, 1) + 30 END", []),
         ("date_trunc('month', timezone('UTC', epoch_ms(1700000000000)))", ["'month'", "'UTC'"]),
+        ("DATE '2024-05-06' + TIME '10:30'", []),
+        ("coalesce(CAST(nullif('', '') AS DATE), NULL::TIMESTAMP, '2024-05-06')", []),
+        ("DATE '2024-05-06' - CASE 'w' WHEN 'd' THEN to_days(1) WHEN 'w' THEN to_days(7) END", []),
+        ("regexp_replace('2024' || '-05-06', '^\\d\\D', '')::DATE", ["'^\\d\\D'", "''"]),
         ("strptime('03.02.2024', '%d.%m.%Y')", ["'%d.%m.%Y'"]),
         ("make_date(date_part('year', DATE '2024-05-06')::INT, 1, 1)", ["'year'"]),
     ],

@@ -61,6 +61,7 @@ _MATCHES: Final[dict[type[exp.Expr], str]] = {
 _WILD: Final = re.compile(r"[%_\\]")
 _MAX_PREFIX: Final = 64
 _MAX_PREFIXES: Final = 100
+_CONDITIONS: Final = (exp.Connector, exp.Not, exp.Predicate)
 _MAX_BRANCHES: Final = 16
 
 
@@ -198,6 +199,9 @@ def _comparison(node: exp.Expr, resolve: Resolve) -> Condition:
     operator, left, right = COMPARISON_SIGNS[type(node)], node.this, node.expression
     if (operator, type(right)) == ("=", exp.Any):
         return _in_list(left, right.this, resolve)
+    if (operator, type(right)) == ("=", exp.Boolean) and isinstance(left.unnest(), _CONDITIONS):
+        part = compile_condition(left, resolve)
+        return part if right.this else lambda values: Not(part(values))
     on_left, on_right = bool(names_in([left])), bool(names_in([right]))
     if on_left and on_right:
         return OPAQUE

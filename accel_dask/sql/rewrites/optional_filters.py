@@ -1,12 +1,18 @@
-"""Removes the constant operands of an OR, with which applications make a filter optional.
+"""Resolves the constant conditions with which applications make a filter optional.
 
-`('All' = 'All' OR country = 'All')` becomes `true`, so that a rollup does not need `country`.
-`('2026-03-01' IS NULL OR day >= '2026-03-01')` becomes its second operand, which prunes shards.
+`('All' = 'All' OR country = 'All')` becomes `true`, so that a rollup does not need `country`. Each
+of the following becomes `day >= '2026-03-01'`, which prunes shards:
+
+    ('2026-03-01' IS NULL OR day >= '2026-03-01')
+    CASE WHEN '2026-03-01' IS NULL THEN true ELSE day >= '2026-03-01' END
+    day >= coalesce('2026-03-01', day)
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import product
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -15,21 +21,44 @@ from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.constants import evaluator, is_constant, list_evaluator
-from accel_dask.sql.nodes import conjuncts_of, flat, has_only
+from accel_dask.sql.folding import branches_of
+from accel_dask.sql.nodes import COMPARISON_SIGNS, conjuncts_of, flat, has_only, unparenthesized
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, span_of
+from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ
 
 _NOT_REMOVABLE: Final = (
     exp.Columns, exp.Dot, exp.Lambda, exp.Placeholder, exp.Query, exp.Star, exp.Window,
 )  # fmt: skip
+_CONDITIONS: Final = (exp.Boolean, exp.Connector, exp.Not, exp.Null, exp.Predicate)
+_Switch = Callable[[Values], bool | None]
+"""Evaluates a constant condition. It returns None if the value is not known."""
+
+
+class _Branch(NamedTuple):
+    """What a filter becomes if all its `switches` are true, unless an earlier branch applies."""
+
+    switches: Sequence[exp.Expr]
+    write: Callable[..., str]
+    """Returns the new condition, given the SQL of the `parts`."""
+    parts: Sequence[exp.Expr] = ()
+
+    def sql(self, text: SplicedText) -> str:
+        return self.write(*[text.cut(*_span(part)) for part in self.parts])
 
 
 class _Filter(NamedTuple):
-    switches: Sequence[Callable[[Values], bool | None]]
-    """The constant operands. They return None if their value is not known."""
-    rest: SqlTemplate
-    """The other operands."""
+    switches: Sequence[Sequence[_Switch]]
+    """The switches of each branch."""
+    results: Sequence[SqlTemplate]
+    """The SQL of each branch, and then that of the unchanged filter."""
+
+    def choice(self, values: Values) -> int:
+        """Return the index of the result, which is -1 if the value of a switch is not known."""
+        found = [[switch(values) for switch in own] for own in self.switches]
+        is_known = found and not any(None in own for own in found)
+        return [*map(all, found)].index(True) if is_known else -1
 
 
 class OptionalFilters(NamedTuple):
@@ -40,58 +69,118 @@ class OptionalFilters(NamedTuple):
     filters: Sequence[_Filter]
 
     def fill(self, values: Values) -> str | None:
-        """Return the statement, or None if the value of a constant operand is not known."""
-        if (skipped := self._skipped(values)) is None:
+        """Return the statement, or None if no filter can be resolved."""
+        choices = [one.choice(values) for one in self.filters]
+        if max(choices) < 0:
             return None
-        pairs = zip(self.filters, skipped, strict=True)
-        conditions = ["true" if is_skipped else one.rest.fill(values) for one, is_skipped in pairs]
-        return self.sql.fill([*values, *conditions])
+        pairs = zip(self.filters, choices, strict=True)
+        return self.sql.fill([*values, *[one.results[index].fill(values) for one, index in pairs]])
 
     def composed(self, parsed: ParsedQuery, values: Values) -> str:
         """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
+        text = SplicedText(parsed)
         edits = [
-            _edit(node, "true" if is_skipped else _rest(node, parsed))
-            for node, is_skipped in zip(_filters(parsed), self._skipped(values) or (), strict=True)
+            _edit(node, branches[index].sql(text))
+            for (node, branches), one in zip(_filters(parsed), self.filters, strict=True)
+            if (index := one.choice(values)) >= 0
         ]
         return SplicedText(parsed, edits).all()
-
-    def _skipped(self, values: Values) -> list[bool] | None:
-        found = [[switch(values) for switch in one.switches] for one in self.filters]
-        return None if any(None in own for own in found) else [*map(any, found)]
 
 
 def has_optional_filters(parsed: ParsedQuery) -> bool:
     return next(_filters(parsed), None) is not None
 
 
-def are_resolved(names: Names) -> bool:
-    """Return whether all columns in the optional filters exist, so that no error is removed."""
-    columns = (one for node in _filters(names.parsed) for one in node.find_all(exp.Column))
-    return all(map(names.bindings.find, columns))
-
-
-def optional_filters(parsed: ParsedQuery, literals: int) -> OptionalFilters:
+def optional_filters(names: Names, literals: int) -> OptionalFilters | None:
     """Compile a result of `parameterized` for a statement with this number of `literals`."""
-    nodes = [*_filters(parsed)]
-    edits = [_edit(node, marker(number)) for number, node in enumerate(nodes, literals)]
-    filters = [
-        _Filter([*map(_switch, _operands(node)[0])], SqlTemplate.parse(_rest(node, parsed)))
-        for node in nodes
-    ]
+    parsed, text = names.parsed, SplicedText(names.parsed)
+    edits, filters = list[Edit](), list[_Filter]()
+    for node, found in _filters(parsed):
+        branches = found if _is_valid(node, names) else []
+        results = [*(one.sql(text) for one in branches), text.cut(*_span(node))]
+        switches = [[*map(_switch, one.switches)] for one in branches]
+        edits.append(_edit(node, marker(literals + len(filters))))
+        filters.append(_Filter(switches, [*map(SqlTemplate.parse, results)]))
+    if not any(one.switches for one in filters):
+        return None
     return OptionalFilters(SqlTemplate.parse(SplicedText(parsed, edits).all()), filters)
 
 
-def _filters(parsed: ParsedQuery) -> Iterator[exp.Expr]:
-    """Yield each conjunct of a WHERE clause that has both kinds of `_operands`."""
-    for where in parsed.find_all(exp.Where) if parsed.find_all(exp.Or) else ():
+def _is_valid(node: exp.Expr, names: Names) -> bool:
+    """Return whether the branches of the filter `node` have its result, and remove no error."""
+    # With other types, the conversion to the type of a COALESCE can round a value.
+    typed = node.iter_expressions() if isinstance(node, exp.Predicate) else ()
+    are_times = all(names.type_of(one) in {DATE, TIMESTAMP, TIMESTAMPTZ} for one in typed)
+    return are_times and all(map(names.bindings.find, node.find_all(exp.Column)))
+
+
+def _filters(parsed: ParsedQuery) -> Iterator[tuple[exp.Expr, list[_Branch]]]:
+    """Yield the conjuncts of WHERE clauses that have branches. The last branch has no switch."""
+    may_have = parsed.find_all(exp.Or, exp.If, exp.Coalesce)
+    for where in parsed.find_all(exp.Where) if may_have else ():
         select = where.parent
         # Elsewhere, the text of a condition can be part of a column's name or of a grouping key.
         if not isinstance(select, exp.Select) or not _is_source(select):
             continue
         for node in conjuncts_of(where.this):
-            is_removable = isinstance(node, exp.Or) and not any(map(_has_effect, node.walk()))
-            if is_removable and all(_operands(node)) and all(map(span_of, flat(node, exp.Or))):
-                yield node
+            branches = _of_disjunction(node) or _of_case(node) or _of_comparison(node)
+            parts = [node, *(part for one in branches for part in one.parts)]
+            if branches and all(map(span_of, parts)) and not any(map(_has_effect, node.walk())):
+                yield node, branches
+
+
+def _of_disjunction(node: exp.Expr) -> list[_Branch]:
+    operands = flat(node, exp.Or) if isinstance(node, exp.Or) else []
+    others = [one for one in operands if not _is_switch(one)]
+    skips = [_Branch([one], lambda: "true") for one in operands if _is_switch(one)]
+    return [*skips, _Branch([], _any_of, others)] if skips and others else []
+
+
+def _any_of(*conditions: str) -> str:
+    return Sql("({})", joined(" OR ", conditions))
+
+
+def _of_case(node: exp.Expr) -> list[_Branch]:
+    pairs = branches_of(node)
+    if not pairs or not all(
+        (when is None or _is_switch(when)) and isinstance(unparenthesized(then), _CONDITIONS)
+        for when, then in pairs
+    ):
+        return []
+    branches = [_Branch([when] if when else [], _any_of, [then]) for when, then in pairs]
+    return [*branches, _Branch([], lambda: "false")]
+
+
+def _of_comparison(node: exp.Expr) -> list[_Branch]:
+    """Return the branches of a comparison of a column `x` with `coalesce(constant, x)`."""
+    if isinstance(node, exp.EQ | exp.GTE | exp.LTE):
+        ends = [(COMPARISON_SIGNS[type(node)], node.expression)]
+    elif isinstance(node, exp.Between) and has_only(node, "this", "low", "high"):
+        ends = [(">=", node.args["low"]), ("<=", node.args["high"])]
+    else:
+        return []
+    column, branches = node.this, []
+    given = [_constant_before(column, unparenthesized(end)) for _, end in ends]
+    if not all(given):
+        return []
+    for are_null in product([True, False], repeat=len(ends)):
+        switches, conditions, parts = [], [], [column]
+        for (sign, _), constant, is_null in zip(ends, filter(None, given), are_null, strict=True):
+            if is_null:
+                switches.append(exp.Is(this=constant.copy(), expression=exp.Null()))
+            else:
+                conditions.append(f"{{0}} {sign} ({{{len(parts)}}})")
+                parts.append(constant)
+        template = f"({' AND '.join(conditions) or '{0} IS NOT NULL'})"
+        branches.append(_Branch(switches, partial(Sql, template), parts))
+    return branches
+
+
+def _constant_before(column: exp.Expr, node: exp.Expr) -> exp.Expr | None:
+    """Return the constant if `node` is `coalesce(constant, column)`."""
+    is_default = isinstance(node, exp.Coalesce) and node.expressions == [column]
+    is_plain = is_default and isinstance(column, exp.Column) and is_constant(node.this)
+    return node.this if is_plain else None
 
 
 def _has_effect(node: exp.Expr) -> bool:
@@ -108,30 +197,24 @@ def _is_source(node: exp.Expr) -> bool:
     return True
 
 
-def _operands(node: exp.Expr) -> tuple[list[exp.Expr], list[exp.Expr]]:
-    """Return the constant operands of an OR, and the others."""
-    operands = flat(node, exp.Or)
-    return [*filter(_is_switch, operands)], [one for one in operands if not _is_switch(one)]
-
-
 def _is_switch(node: exp.Expr) -> bool:
+    node = unparenthesized(node)
     is_list = isinstance(node, exp.In) and has_only(node, "this", "expressions")
     return all(one.is_string for one in node.iter_expressions()) if is_list else is_constant(node)
 
 
-def _switch(node: exp.Expr) -> Callable[[Values], bool | None]:
-    if isinstance(node, exp.In):
+def _switch(node: exp.Expr) -> _Switch:
+    if isinstance(node := unparenthesized(node), exp.In):
         value, items = evaluator(node.this), list_evaluator(node.expressions)
         return lambda values: None if None in (known := items(values)) else value(values) in known
     test = evaluator(node)
     return lambda values: bool(x.value) if (x := test(values)) and x.kind == "boolean" else None
 
 
-def _rest(node: exp.Expr, parsed: ParsedQuery) -> str:
-    text, spans = SplicedText(parsed), filter(None, map(span_of, _operands(node)[1]))
-    return Sql("({})", joined(" OR ", [text.cut(*span) for span in spans]))
+def _span(node: exp.Expr) -> tuple[int, int]:
+    return span_of(node) or (0, 0)
 
 
 def _edit(node: exp.Expr, sql: str) -> Edit:
-    start, end = span_of(node) or (0, 0)
+    start, end = _span(node)
     return Edit(start=start, end=end, replacement=sql)

@@ -9,11 +9,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, unshared
-from accel_dask.sql.rewrites.optional_filters import (
-    are_resolved,
-    has_optional_filters,
-    optional_filters,
-)
+from accel_dask.sql.rewrites.optional_filters import has_optional_filters, optional_filters
 from accel_dask.sql.rewrites.time_ranges import compared_outputs, filters_computed_time
 from accel_dask.sql.subtrees import Subtree
 from accel_dask.sql.templates import SqlTemplate
@@ -52,11 +48,10 @@ def simplification(
     """
     if not routes or not may_simplify(parsed):
         return None
-    names = bound(parsed, routes, has_definitions=has_definitions)
-    if has_optional_filters(parsed) and are_resolved(names):
-        found = optional_filters(parameterized(unshared(parsed)), literals)
+    names = bound(parameterized(unshared(parsed)), routes, has_definitions=has_definitions)
+    if found := optional_filters(names, literals):
         return Simplification(found.fill, lambda tree, values, _: found.composed(tree, values))
-    if filters_computed_time(names) and (merged := merge(parameterized(unshared(parsed)))):
+    if filters_computed_time(names) and (merged := merge(names.parsed)):
         return Simplification(SqlTemplate.parse(merged.parsed.text).fill, _merged)
     return None
 

@@ -40,6 +40,18 @@ def check(gateway: PlanningGateway, sql: str, dialect: str = "duckdb") -> tuple[
         (ALL, f"requests WHERE {SINCE} AND (status = -1 OR -1 = -1 OR visitor = 3)"),
         ("duckdb postgres", f"requests WHERE {SINCE} AND ('All' = 'All' OR status = 1)"),
         ("duckdb postgres", f"requests WHERE {SINCE} AND ('All' IN ('a', 'All') OR status IN (1))"),
+        (ALL, f"requests WHERE {SINCE} AND (CAST(NULL AS DATE) IS NULL OR status = 1)"),
+        (ALL, f"requests WHERE CASE WHEN '2024-04-19' IS NULL THEN status = 1 ELSE {SINCE} END"),
+        (ALL, f"requests WHERE {SINCE} AND CASE WHEN 1 = 1 THEN 1 = 1 ELSE status = 1 END"),
+        ("duckdb postgres", f"requests WHERE ({SINCE}) = true"),
+        ("duckdb postgres", "requests WHERE (started < '2024-04-19') = false"),
+        (ALL, "requests WHERE started >= coalesce(DATE '2024-04-19', started)"),
+        ("duckdb postgres", f"requests WHERE {SINCE} AND started <= coalesce(NULL, started)"),
+        ("duckdb postgres", "requests WHERE started >= coalesce(nullif('', '')::date, '2024-04-19')"),
+        ("duckdb postgres", "requests WHERE started BETWEEN coalesce('2024-04-19', started) AND coalesce(NULL::date, started)"),
+        ("duckdb postgres", "requests WHERE started >= ('2024-04-19' || ' 01:00:00')::timestamp"),
+        ("duckdb postgres", "requests WHERE started >= (extract(year FROM DATE '2024-12-31') || '-04-19')::date"),
+        ("duckdb postgres", "requests WHERE started >= DATE '2024-04-19' + TIME '01:00'"),
         (ALL, f"(SELECT * FROM requests WHERE 1 = 1 OR status = 1) t WHERE {SINCE}"),
         (ALL, f"(SELECT * FROM (SELECT * FROM (SELECT * FROM requests) a WHERE {SINCE}) b) c"),
         (ALL, f"(WITH a AS (SELECT * FROM requests) SELECT * FROM a) t WHERE {SINCE}"),
@@ -80,9 +92,36 @@ def test_one_compilation_serves_both_states_of_a_filter(
         assert check(gateway, COUNTS.format(f"requests WHERE {where}"))[0] == rollup
 
 
+def test_one_compilation_serves_all_values_of_an_optional_limit(gateway: PlanningGateway) -> None:
+    sql = COUNTS.format("requests WHERE started >= coalesce(nullif('{}', '')::date, started)")
+    shards = [check(gateway, sql.format(day)) for day in ("2024-04-19", "", "2024-04-20")]
+    assert shards == [("hourly", 2), check(gateway, COUNTS.format("requests")), ("hourly", 1)]
+
+
+@pytest.mark.parametrize("table", ["sales WHERE sold", "requests WHERE started"])
+def test_column_as_its_own_default_has_duckdbs_result(gateway: PlanningGateway, table: str) -> None:
+    column, day = table.rsplit(maxsplit=1)[-1], "2024-03-19" if "sales" in table else "2024-04-19"
+    ends = [
+        f"coalesce({value}, {column})"
+        for value in ("NULL", f"'{day} 10:00'", f"DATE '{day}'", f"TIMESTAMPTZ '{day} 10:00+02'")
+    ]
+    tests = [f"{sign} {end}" for sign in ("=", "<=", ">=", ">", "<>") for end in ends]
+    for test in [*tests, *(f"BETWEEN {low} AND {high}" for low in ends for high in ends)]:
+        check(gateway, f"SELECT count(*) FROM {table} {test}")
+
+
+def test_unknown_switch_does_not_affect_other_filters(gateway: PlanningGateway) -> None:
+    where = "(trim('a') = 'b' OR service = 1) AND (1 = 1 OR status = 500)"
+    assert check(gateway, COUNTS.format(f"requests WHERE {where}"))[0] == "hourly"
+
+
 @pytest.mark.parametrize(
     "sql",
     [
+        "SELECT count(*) FROM requests WHERE CASE WHEN 1 = 0 THEN status = 500 END",
+        "SELECT count(*) FROM requests WHERE CASE WHEN NULL THEN true ELSE status = 500 END",
+        "SELECT count(*) FROM requests WHERE if(1 = 1, status = 500 OR service = 1, true) AND visitor > 9",
+        "SELECT count(*) FROM requests WHERE status >= coalesce(499.5, status)",
         "SELECT count(*) FROM requests WHERE NULL = 1 OR status = 500",
         "SELECT count(*) FROM requests WHERE NOT (NULL = 1 OR status = 500)",
         "SELECT count(*) FROM requests WHERE 'a' COLLATE NOCASE = 'A' OR status = 500",
@@ -121,6 +160,8 @@ def test_unknown_column_is_still_an_error(gateway: PlanningGateway, source: str)
         "1 = 1 OR missing.lower() = 'a'",
         "1 = 1 OR list_filter([1], lambda x: x = missing) = [1]",
         "1 = 1 OR count(*) > 1",
+        "CASE WHEN 1 = 1 THEN true ELSE missing = 1 END",
+        "started >= coalesce(NULL::VARCHAR, started)",
         "EXISTS (SELECT count(*) FROM (SELECT sum(price) FROM sales ORDER BY id) t)",
         "1 = 1 OR product = 1",
         "epoch_us(started)::DECIMAL(38, 50) > 0",

@@ -317,9 +317,8 @@ def is_value(node: exp.Expr) -> bool:
     operand = _largest_constant(node)
     if isinstance(operand.parent, SEARCHES) and operand.arg_key in {"expression", "substr"}:
         return _is_in_condition(operand.parent, has_condition=True)
-    if isinstance(operand, exp.Nullif) and isinstance(operand.parent, exp.Coalesce):
-        # This is an optional filter, as in `x = coalesce(nullif('a', ''), x)`.
-        operand = operand.parent if operand.arg_key == "this" else operand
+    if isinstance(operand.parent, exp.Coalesce) and operand.arg_key == "this":
+        operand = operand.parent  # This is an optional filter, as in `x = coalesce('a', x)`.
     if operand.index == 0 and operand.parent and called(operand.parent) == SORT_KEY:
         operand = operand.parent
     clause = isinstance(operand.parent, _LISTS) and node.find_ancestor(exp.Select, *_AFTER_GROUPING)
