@@ -142,9 +142,13 @@ class Constant(Struct, frozen=True, order=True):
 NULL: Final = Constant("null", 0)
 
 
-class _TypedNull(Constant, frozen=True):
-    """A NULL whose type affects the type of a CASE or COALESCE. It never leaves `evaluator`."""
+class _Opaque(Constant, frozen=True):
+    """A typed NULL or an infinite time, which CASE and COALESCE can skip.
 
+    `evaluator` returns None instead.
+    """
+
+    is_null: bool = True
     like: Constant | None = None
     """A value of the same type, if that is known."""
 
@@ -263,19 +267,19 @@ def evaluator(
     except _UNKNOWN:
         return lambda _: None
     if isinstance(compute, Constant):
-        return lambda _: _unless_typed_null(compute)
+        return lambda _: _unless_opaque(compute)
 
     def evaluate(values: Values) -> Constant | None:
         try:
-            return _unless_typed_null(compute(values)) if values else None
+            return _unless_opaque(compute(values)) if values else None
         except _UNKNOWN:
             return None
 
     return evaluate
 
 
-def _unless_typed_null(value: Constant) -> Constant | None:
-    return None if isinstance(value, _TypedNull) else value
+def _unless_opaque(value: Constant) -> Constant | None:
+    return None if isinstance(value, _Opaque) else value
 
 
 def _compiled(node: exp.Expr, options: _Options) -> _Compiled | Constant:
@@ -488,11 +492,11 @@ def _numeral(text: str) -> Constant:
 
 
 def _null(like: Constant | None) -> Constant:
-    return _TypedNull("typed null", 0, like=like)
+    return _Opaque("opaque", 0, like=like)
 
 
 def _is_null(value: Constant) -> bool:
-    return value is NULL or isinstance(value, _TypedNull)
+    return value is NULL or (isinstance(value, _Opaque) and value.is_null)
 
 
 def _unless_null(function: Callable[[Constant], Constant], value: Constant) -> Constant:
@@ -572,6 +576,8 @@ def _cast(to: exp.DataType) -> Callable[[Constant], Constant] | None:
 
 def _as_time(kind: str, value: Constant) -> Constant:
     text, has_zone = value.value, kind == TIMESTAMPTZ
+    if text in ("infinity", "-infinity") or (isinstance(value, _Opaque) and not value.is_null):
+        return _Opaque("opaque", 0, is_null=False, like=Constant(kind, 0))
     at = instant(text, has_zone=has_zone) if isinstance(text, str) else _of(TIMES, value)
     return _time(kind, at - at % DAY_MICROSECONDS if kind == DATE and at is not None else at)
 
@@ -800,6 +806,8 @@ def _left(text: Constant, length: Constant) -> Constant:
 def _compare(function: Callable[[Any, Any], bool], left: Constant, right: Constant) -> Constant:
     if left.kind in _STRINGS:
         return _boolean(function(left.value, _of(_STRINGS, right)))
+    if left.kind == right.kind == "boolean":
+        return _boolean(function(left.value, right.value))
     if left.kind in TIMES:
         return _boolean(function(int(left.value), _of(TIMES, right)))
     pair = _whole(left), _whole(right)
@@ -818,7 +826,7 @@ def _logical(function: Callable[..., int], *operands: Constant) -> Constant:
 def _unified(options: Sequence[Constant]) -> list[Constant]:
     """Convert the possible results of CASE or COALESCE to their common type."""
     typed = [
-        one.like or _unknown() if isinstance(one, _TypedNull) else one
+        one.like or _unknown() if isinstance(one, _Opaque) else one
         for one in options
         if one is not NULL
     ]
@@ -853,9 +861,10 @@ def _simple_case(subject: Constant, *operands: Constant) -> Constant:
 
 def _choice(function: Callable[[list[Constant]], Constant], *operands: Constant) -> Constant:
     options = _unified(operands)
-    if function in {min, max} and any(one.kind == "interval" for one in options):
+    present = [one for one in options if not _is_null(one)]
+    if function in {min, max} and any(one.kind in {"interval", "opaque"} for one in present):
         _unknown()
-    return function([one for one in options if not _is_null(one)] or options[:1])
+    return function(present) if present else options[0]
 
 
 # Functions
@@ -986,6 +995,7 @@ _CASTS: Final[dict[exp.DType, Callable[[Constant], Constant]]] = {
     exp.DType.INT: partial(_as_integer, 32),
     exp.DType.BIGINT: partial(_as_integer, 64),
     exp.DType.DOUBLE: _as_double,
+    exp.DType.BOOLEAN: lambda value: _boolean(_of({"boolean"}, value)),
     **dict.fromkeys([exp.DType.VARCHAR, exp.DType.TEXT], _as_text),
     exp.DType.UUID: _unknown,
 }

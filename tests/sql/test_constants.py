@@ -60,7 +60,7 @@ RULES: Final = {
         make_date({n}, {n}, {n}) | make_date(2024, 2, {n}) | date_add({d}, {n})
         CASE WHEN {b} THEN {d} END | coalesce(NULL, {d}, {d}) | '2024-01-31 10:00'::DATE
         NULL::DATE | coalesce(CAST(nullif({s}, '') AS DATE), {d}) | coalesce({d}, {d})
-        coalesce('2024-01-31 10:00', {d})""",
+        coalesce('2024-01-31 10:00', {d}) | coalesce({d}, '-infinity') | DATE 'infinity'""",
     "t": """{d} | ({t} + {i}) | ({t} - {i}) | ({i} + {d}) | ({d} - {i}) | date_trunc('{u}', {t})
         date_trunc('{u}s', {d}) | ({t})::TIMESTAMP | CAST({t} AS TIMESTAMPTZ) | to_timestamp({n})
         timezone('UTC', {t}) | ({t} AT TIME ZONE 'utc') | timezone('Asia/Tokyo', {t})
@@ -76,7 +76,8 @@ RULES: Final = {
         CASE {s} WHEN {s} THEN {i} ELSE {i} END | coalesce(NULL::INTERVAL, {i})""",
     "b": """{n} < {n} | {t} >= {t} | {n} = {n} | ({b} AND {b}) | ({b} OR {b}) | (NOT {b})
         {n} BETWEEN {n} AND {n} | isinf({t}) | isfinite({d}) | {t} IS NULL
-        {s} = {s} | {s} < {s} | {s} IS NULL | {n} IS NULL""",
+        {s} = {s} | {s} < {s} | {s} IS NULL | {n} IS NULL | (({b}) = ({b}))
+        CAST({b} AS BOOLEAN) | CAST({n} AS BOOLEAN) | NULL::BOOLEAN IS NULL""",
 }  # fmt: skip
 UNITS: Final = [
     "microsecond",

@@ -6,13 +6,14 @@ of the following becomes `day >= '2026-03-01'`, which prunes shards:
     ('2026-03-01' IS NULL OR day >= '2026-03-01')
     CASE WHEN '2026-03-01' IS NULL THEN true ELSE day >= '2026-03-01' END
     day >= coalesce('2026-03-01', day)
+
+Such a constant condition is called a *switch*.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
-from itertools import product
 from typing import Final, NamedTuple
 
 from sqlglot import exp
@@ -26,39 +27,31 @@ from accel_dask.sql.nodes import COMPARISON_SIGNS, conjuncts_of, flat, has_only,
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, span_of
-from accel_dask.sql.types import DATE, TIMESTAMP, TIMESTAMPTZ
+from accel_dask.sql.types import BOOLEAN, DATE, TIMESTAMP, TIMESTAMPTZ
 
 _NOT_REMOVABLE: Final = (
     exp.Columns, exp.Dot, exp.Lambda, exp.Placeholder, exp.Query, exp.Star, exp.Window,
 )  # fmt: skip
-_CONDITIONS: Final = (exp.Boolean, exp.Connector, exp.Not, exp.Null, exp.Predicate)
-_Switch = Callable[[Values], bool | None]
-"""Evaluates a constant condition. It returns None if the value is not known."""
+_MAX_DEPTH: Final = 4
+"""Each level keeps a copy of its SQL."""
+_COMPARED_EXACTLY: Final = ({"integer"}, {"string"}, {"text"}, {"string", "text"})
+
+_Write = Callable[[Values], str]
+_Resolve = Callable[[Values], bool | str | None]
+"""Returns the value of a condition, or simpler SQL for it, or None if it must stay unchanged."""
 
 
-class _Branch(NamedTuple):
-    """What a filter becomes if all its `switches` are true, unless an earlier branch applies."""
+class _Part(NamedTuple):
+    """A condition with its original SQL."""
 
-    switches: Sequence[exp.Expr]
-    write: Callable[..., str]
-    """Returns the new condition, given the SQL of the `parts`."""
-    parts: Sequence[exp.Expr] = ()
+    resolve: _Resolve | None
+    write: _Write
 
-    def sql(self, text: SplicedText) -> str:
-        return self.write(*[text.cut(*_span(part)) for part in self.parts])
+    def simpler(self, values: Values) -> bool | str | None:
+        return self.resolve(values) if self.resolve else None
 
-
-class _Filter(NamedTuple):
-    switches: Sequence[Sequence[_Switch]]
-    """The switches of each branch."""
-    results: Sequence[SqlTemplate]
-    """The SQL of each branch, and then that of the unchanged filter."""
-
-    def choice(self, values: Values) -> int:
-        """Return the index of the result, which is -1 if the value of a switch is not known."""
-        found = [[switch(values) for switch in own] for own in self.switches]
-        is_known = found and not any(None in own for own in found)
-        return [*map(all, found)].index(True) if is_known else -1
+    def either(self, simpler: bool | str | None, values: Values) -> bool | str:
+        return self.write(values) if simpler is None else simpler
 
 
 class OptionalFilters(NamedTuple):
@@ -66,126 +59,191 @@ class OptionalFilters(NamedTuple):
 
     sql: SqlTemplate
     """The statement. Its literals come before the `filters`."""
-    filters: Sequence[_Filter]
+    filters: Sequence[_Part]
+    accepted: Sequence[bool]
+    """Whether each of the statement's `_candidates` can be rewritten."""
 
     def fill(self, values: Values) -> str | None:
-        """Return the statement, or None if no filter can be resolved."""
-        choices = [one.choice(values) for one in self.filters]
-        if max(choices) < 0:
+        """Return the statement, or None if no filter can be simplified."""
+        found = [one.simpler(values) for one in self.filters]
+        if all(one is None for one in found):
             return None
-        pairs = zip(self.filters, choices, strict=True)
-        return self.sql.fill([*values, *[one.results[index].fill(values) for one, index in pairs]])
+        pairs = zip(self.filters, found, strict=True)
+        return self.sql.fill([*values, *[_sql(one.either(new, values)) for one, new in pairs]])
 
     def composed(self, parsed: ParsedQuery, values: Values) -> str:
         """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
         text = SplicedText(parsed)
-        edits = [
-            _edit(node, branches[index].sql(text))
-            for (node, branches), one in zip(_filters(parsed), self.filters, strict=True)
-            if (index := one.choice(values)) >= 0
-        ]
+        filters = _filters(parsed, self.accepted, lambda span: lambda _: text.cut(*span))
+        found = ((node, part.simpler(values)) for node, part in filters)
+        edits = [_edit(node, _sql(new)) for node, new in found if new is not None]
         return SplicedText(parsed, edits).all()
 
 
 def has_optional_filters(parsed: ParsedQuery) -> bool:
-    return next(_filters(parsed), None) is not None
+    return any(_filters(parsed, None, lambda _: str))
 
 
 def optional_filters(names: Names, literals: int) -> OptionalFilters | None:
     """Compile a result of `parameterized` for a statement with this number of `literals`."""
     parsed, text = names.parsed, SplicedText(names.parsed)
-    edits, filters = list[Edit](), list[_Filter]()
-    for node, found in _filters(parsed):
-        branches = found if _is_valid(node, names) else []
-        results = [*(one.sql(text) for one in branches), text.cut(*_span(node))]
-        switches = [[*map(_switch, one.switches)] for one in branches]
-        edits.append(_edit(node, marker(literals + len(filters))))
-        filters.append(_Filter(switches, [*map(SqlTemplate.parse, results)]))
-    if not any(one.switches for one in filters):
+    if not has_optional_filters(parsed):
         return None
-    return OptionalFilters(SqlTemplate.parse(SplicedText(parsed, edits).all()), filters)
+    accepted = [_is_accepted(one, names) for one in _candidates(parsed)]
+    found = [*_filters(parsed, accepted, lambda span: SqlTemplate.parse(text.cut(*span)).fill)]
+    edits = [_edit(node, marker(number)) for number, (node, _) in enumerate(found, literals)]
+    sql = SqlTemplate.parse(SplicedText(parsed, edits).all())
+    return OptionalFilters(sql, [part for _, part in found], accepted) if found else None
 
 
-def _is_valid(node: exp.Expr, names: Names) -> bool:
-    """Return whether the branches of the filter `node` have its result, and remove no error."""
-    # With other types, the conversion to the type of a COALESCE can round a value.
-    typed = node.iter_expressions() if isinstance(node, exp.Predicate) else ()
-    are_times = all(names.type_of(one) in {DATE, TIMESTAMP, TIMESTAMPTZ} for one in typed)
-    return are_times and all(map(names.bindings.find, node.find_all(exp.Column)))
+def _candidates(parsed: ParsedQuery) -> Sequence[exp.Expr]:
+    """Return the nodes that need the binder. The list is the same with and without parameters."""
+    return parsed.find_all(exp.Column, exp.Coalesce, exp.Case, exp.If)
 
 
-def _filters(parsed: ParsedQuery) -> Iterator[tuple[exp.Expr, list[_Branch]]]:
-    """Yield the conjuncts of WHERE clauses that have branches. The last branch has no switch."""
-    may_have = parsed.find_all(exp.Or, exp.If, exp.Coalesce)
+def _is_accepted(node: exp.Expr, names: Names) -> bool:
+    if isinstance(node, exp.Column):
+        return names.bindings.find(node) is not None  # An unknown column must remain an error.
+    # The conversion to any other common type could change a value.
+    exact = {DATE, TIMESTAMP, TIMESTAMPTZ} if isinstance(node, exp.Coalesce) else {BOOLEAN}
+    return names.type_of(node) in exact
+
+
+def _filters(
+    parsed: ParsedQuery,
+    accepted: Sequence[bool] | None,
+    writer: Callable[[tuple[int, int]], _Write],
+) -> Iterator[tuple[exp.Expr, _Part]]:
+    """Yield each conjunct of a WHERE clause that has a switch, but is not constant."""
+    pairs = zip(_candidates(parsed), accepted, strict=True) if accepted is not None else ()
+    rejected = {id(node) for node, is_accepted in pairs if not is_accepted}
+    may_have = parsed.find_all(exp.Or, exp.Not, exp.If, exp.Coalesce)
     for where in parsed.find_all(exp.Where) if may_have else ():
         select = where.parent
         # Elsewhere, the text of a condition can be part of a column's name or of a grouping key.
         if not isinstance(select, exp.Select) or not _is_source(select):
             continue
         for node in conjuncts_of(where.this):
-            branches = _of_disjunction(node) or _of_case(node) or _of_comparison(node)
-            parts = [node, *(part for one in branches for part in one.parts)]
-            if branches and all(map(span_of, parts)) and not any(map(_has_effect, node.walk())):
-                yield node, branches
+            part = None if _is_switch(node) else _Compiler(writer, rejected).whole(node)
+            if part and not any(_has_effect(one, rejected) for one in node.walk()):
+                yield node, part
 
 
-def _of_disjunction(node: exp.Expr) -> list[_Branch]:
-    operands = flat(node, exp.Or) if isinstance(node, exp.Or) else []
-    others = [one for one in operands if not _is_switch(one)]
-    skips = [_Branch([one], lambda: "true") for one in operands if _is_switch(one)]
-    return [*skips, _Branch([], _any_of, others)] if skips and others else []
+class _Compiler(NamedTuple):
+    writer: Callable[[tuple[int, int]], _Write]
+    rejected: Container[int]
+    depth: int = 0
+    is_negated: bool = False
+
+    def whole(self, node: exp.Expr) -> _Part | None:
+        """Compile a condition, or return None if it has no switch."""
+        resolve, span = self._resolver(node), span_of(node)
+        return _Part(resolve, self.writer(span)) if resolve and span else None
+
+    def _resolver(self, node: exp.Expr) -> _Resolve | None:
+        node = unparenthesized(node)
+        if _is_switch(node):
+            return _switch(node)
+        if self.depth == _MAX_DEPTH:
+            return None
+        inner = self._replace(depth=self.depth + 1)
+        if isinstance(node, exp.And | exp.Or):
+            parts = inner.parts(flat(node, type(node)))
+            return partial(_connected, isinstance(node, exp.Or), parts) if parts else None
+        if isinstance(node, exp.Not):
+            parts = inner._replace(is_negated=True).parts([node.this])
+            return partial(_negated, parts[0]) if parts else None
+        if branches := branches_of(node):
+            nodes = [one for pair in branches for one in pair if one is not None]
+            parts = (
+                inner.parts(nodes) if id(node) not in self.rejected and _is_switch(nodes[0]) else []
+            )
+            return partial(_chosen, parts) if parts else None
+        # Without its constant, a comparison of NULL would be false instead of NULL.
+        return None if self.is_negated else self._comparison(node)
+
+    def parts(self, nodes: Sequence[exp.Expr]) -> list[_Part]:
+        """Compile the operands of a condition, or return nothing if none of them has a switch."""
+        resolvers = [*map(self._resolver, nodes)]
+        if not any(resolvers) or not all(map(span_of, nodes)):
+            return []
+        return [_Part(x, self.writer(_span(one))) for x, one in zip(resolvers, nodes, strict=True)]
+
+    def _comparison(self, node: exp.Expr) -> _Resolve | None:
+        """Compile a comparison of `x` with `coalesce(constant, x)`."""
+        if isinstance(node, exp.EQ | exp.GTE | exp.LTE):
+            ends = {COMPARISON_SIGNS[type(node)]: node.expression}
+        elif isinstance(node, exp.Between) and has_only(node, "this", "low", "high"):
+            ends = {">=": node.args["low"], "<=": node.args["high"]}
+        else:
+            return None
+        given = {sign: self._optional_limit(end, node.this) for sign, end in ends.items()}
+        limits = [node.this, *(given[sign] or end for sign, end in ends.items())]
+        # BETWEEN converts a string to the common type of all three operands.
+        has_string = any(unparenthesized(end).is_string for end in ends.values())
+        if has_string or not any(given.values()) or not all(map(span_of, limits)):
+            return None
+        operand, *writers = (self.writer(_span(one)) for one in limits)
+        tests = [one and exp.Is(this=one.copy(), expression=exp.Null()) for one in given.values()]
+        parts = [_Part(_switch(x or exp.false()), w) for x, w in zip(tests, writers, strict=True)]
+        return partial(_compared, operand, dict(zip(ends, parts, strict=True)))
+
+    def _optional_limit(self, end: exp.Expr, operand: exp.Expr) -> exp.Expr | None:
+        """Return the constant if `end` is `coalesce(constant, operand)`."""
+        end, column = unparenthesized(end), operand.this if type(operand) is exp.Cast else operand
+        if not isinstance(end, exp.Coalesce) or id(end) in self.rejected:
+            return None
+        is_same = isinstance(column, exp.Column) and end.expressions == [operand]
+        return end.this if is_same and is_constant(end.this) else None
 
 
-def _any_of(*conditions: str) -> str:
-    return Sql("({})", joined(" OR ", conditions))
+def _connected(is_or: bool, parts: Sequence[_Part], values: Values) -> bool | str | None:
+    found = [one.simpler(values) for one in parts]
+    if is_or in found:
+        return is_or
+    if all(one is None for one in found):
+        return None
+    pairs = zip(parts, found, strict=True)
+    rest = [Sql("({})", one.either(new, values)) for one, new in pairs if new is not (not is_or)]
+    return Sql("({})", joined(" OR " if is_or else " AND ", rest)) if rest else not is_or
 
 
-def _of_case(node: exp.Expr) -> list[_Branch]:
-    pairs = branches_of(node)
-    if not pairs or not all(
-        (when is None or _is_switch(when)) and isinstance(unparenthesized(then), _CONDITIONS)
-        for when, then in pairs
-    ):
-        return []
-    branches = [_Branch([when] if when else [], _any_of, [then]) for when, then in pairs]
-    return [*branches, _Branch([], lambda: "false")]
+def _negated(part: _Part, values: Values) -> bool | str | None:
+    if isinstance(found := part.simpler(values), bool):
+        return not found
+    return found and Sql("(NOT {})", found)
 
 
-def _of_comparison(node: exp.Expr) -> list[_Branch]:
-    """Return the branches of a comparison of a column `x` with `coalesce(constant, x)`."""
-    if isinstance(node, exp.EQ | exp.GTE | exp.LTE):
-        ends = [(COMPARISON_SIGNS[type(node)], node.expression)]
-    elif isinstance(node, exp.Between) and has_only(node, "this", "low", "high"):
-        ends = [(">=", node.args["low"]), ("<=", node.args["high"])]
-    else:
-        return []
-    column, branches = node.this, []
-    given = [_constant_before(column, unparenthesized(end)) for _, end in ends]
-    if not all(given):
-        return []
-    for are_null in product([True, False], repeat=len(ends)):
-        switches, conditions, parts = [], [], [column]
-        for (sign, _), constant, is_null in zip(ends, filter(None, given), are_null, strict=True):
-            if is_null:
-                switches.append(exp.Is(this=constant.copy(), expression=exp.Null()))
-            else:
-                conditions.append(f"{{0}} {sign} ({{{len(parts)}}})")
-                parts.append(constant)
-        template = f"({' AND '.join(conditions) or '{0} IS NOT NULL'})"
-        branches.append(_Branch(switches, partial(Sql, template), parts))
-    return branches
+def _chosen(parts: Sequence[_Part], values: Values) -> bool | str | None:
+    """Resolve a CASE. `parts` are pairs of a condition and a result, and then any default."""
+    result = parts[-1] if len(parts) % 2 else None
+    for when, then in zip(parts[::2], parts[1::2], strict=False):
+        if not isinstance(truth := when.simpler(values), bool):
+            return None
+        if truth:
+            result = then
+            break
+    found = result.either(result.simpler(values), values) if result else "NULL"
+    return found if isinstance(found, bool) else Sql("({})", found)
 
 
-def _constant_before(column: exp.Expr, node: exp.Expr) -> exp.Expr | None:
-    """Return the constant if `node` is `coalesce(constant, column)`."""
-    is_default = isinstance(node, exp.Coalesce) and node.expressions == [column]
-    is_plain = is_default and isinstance(column, exp.Column) and is_constant(node.this)
-    return node.this if is_plain else None
+def _compared(operand: _Write, limits: dict[str, _Part], values: Values) -> str | None:
+    """Resolve a comparison. Each of `limits` resolves to true if it is switched off."""
+    are_null = {sign: one.simpler(values) for sign, one in limits.items()}
+    if None in are_null.values():
+        return None
+    tests = [
+        Sql("{} {} ({})", operand(values), sign, one.write(values))
+        for sign, one in limits.items()
+        if not are_null[sign]
+    ]
+    return Sql("({})", joined(" AND ", tests or [Sql("{} IS NOT NULL", operand(values))]))
 
 
-def _has_effect(node: exp.Expr) -> bool:
+def _has_effect(node: exp.Expr, rejected: Container[int]) -> bool:
     """Return whether removing `node` could change the tables or parameters, or hide an error."""
-    return isinstance(node, _NOT_REMOVABLE) or is_aggregate(node)
+    is_unknown = isinstance(node, exp.Column) and id(node) in rejected
+    return is_unknown or isinstance(node, _NOT_REMOVABLE) or is_aggregate(node)
 
 
 def _is_source(node: exp.Expr) -> bool:
@@ -200,15 +258,27 @@ def _is_source(node: exp.Expr) -> bool:
 def _is_switch(node: exp.Expr) -> bool:
     node = unparenthesized(node)
     is_list = isinstance(node, exp.In) and has_only(node, "this", "expressions")
-    return all(one.is_string for one in node.iter_expressions()) if is_list else is_constant(node)
+    return all(map(is_constant, node.iter_expressions() if is_list else [node]))
 
 
-def _switch(node: exp.Expr) -> _Switch:
-    if isinstance(node := unparenthesized(node), exp.In):
-        value, items = evaluator(node.this), list_evaluator(node.expressions)
-        return lambda values: None if None in (known := items(values)) else value(values) in known
-    test = evaluator(node)
-    return lambda values: bool(x.value) if (x := test(values)) and x.kind == "boolean" else None
+def _switch(node: exp.Expr) -> Callable[[Values], bool | None]:
+    if not isinstance(node, exp.In):
+        test = evaluator(node)
+        return lambda values: bool(x.value) if (x := test(values)) and x.kind == "boolean" else None
+    subject, items = evaluator(node.this), list_evaluator(node.expressions)
+
+    def is_listed(values: Values) -> bool | None:
+        found = [subject(values), *items(values)]
+        if {one and one.kind for one in found} not in _COMPARED_EXACTLY:
+            return None
+        value, *others = (one and one.value for one in found)
+        return value in others
+
+    return is_listed
+
+
+def _sql(condition: bool | str) -> str:
+    return condition if isinstance(condition, str) else "true" if condition else "false"
 
 
 def _span(node: exp.Expr) -> tuple[int, int]:

@@ -3,6 +3,8 @@
 # ruff: noqa: E501 - one statement per line
 from __future__ import annotations
 
+import random
+import re
 from collections.abc import Iterator
 
 import duckdb
@@ -43,6 +45,16 @@ def check(gateway: PlanningGateway, sql: str, dialect: str = "duckdb") -> tuple[
         (ALL, f"requests WHERE {SINCE} AND (CAST(NULL AS DATE) IS NULL OR status = 1)"),
         (ALL, f"requests WHERE CASE WHEN '2024-04-19' IS NULL THEN status = 1 ELSE {SINCE} END"),
         (ALL, f"requests WHERE {SINCE} AND CASE WHEN 1 = 1 THEN 1 = 1 ELSE status = 1 END"),
+        (ALL, f"requests WHERE {SINCE} AND (-1 IN (2, -1) OR status IN (2, -1))"),
+        (ALL, f"requests WHERE (1 = 2 AND status = 1) OR (1 = 1 AND {SINCE})"),
+        (ALL, f"requests WHERE {SINCE} AND NOT (1 = 2 AND status = 1)"),
+        (ALL, f"requests WHERE {SINCE} AND (NULL = 0 OR NULL IS NULL OR status = 1)"),
+        (ALL, f"requests WHERE {SINCE} AND CASE WHEN 1 = 1 THEN 1 = 1 WHEN status = 1 THEN 2 = 2 END"),
+        ("duckdb postgres", f"requests WHERE {SINCE} AND (false = false OR status = 1)"),
+        ("duckdb postgres", f"requests WHERE {SINCE} AND (NULL::boolean IS NULL OR status = 1)"),
+        ("duckdb postgres", "requests WHERE started::date >= coalesce('2024-04-19', started::date)"),
+        ("duckdb postgres", "requests WHERE started >= coalesce('2024-04-19'::date, '-infinity')"),
+        ("duckdb postgres", "requests WHERE started BETWEEN coalesce('2024-04-19', started) AND DATE '2030-01-01'"),
         ("duckdb postgres", f"requests WHERE ({SINCE}) = true"),
         ("duckdb postgres", "requests WHERE (started < '2024-04-19') = false"),
         (ALL, "requests WHERE started >= coalesce(DATE '2024-04-19', started)"),
@@ -106,8 +118,35 @@ def test_column_as_its_own_default_has_duckdbs_result(gateway: PlanningGateway, 
         for value in ("NULL", f"'{day} 10:00'", f"DATE '{day}'", f"TIMESTAMPTZ '{day} 10:00+02'")
     ]
     tests = [f"{sign} {end}" for sign in ("=", "<=", ">=", ">", "<>") for end in ends]
+    ends += [f"'{day} 09:00'", f"TIMESTAMP '{day} 11:00'"]
     for test in [*tests, *(f"BETWEEN {low} AND {high}" for low in ends for high in ends)]:
         check(gateway, f"SELECT count(*) FROM {table} {test}")
+
+
+def _condition(rng: random.Random, depth: int) -> str:
+    """Return a random condition, in which each `{}` stands for a digit."""
+    leaves = [
+        "{} = 1", "'{}' <> '1'", "nullif({}, 1) IS NULL", "{} NOT IN (1, 2)", "NULL = {}", "true",
+        "NULL", "s > {}", "s IS NOT NULL", "s NOT IN (0, {})", "d >= coalesce(NULL, d)",
+        "d <= coalesce(DATE '2024-01-01' + nullif({}, 1), d)",
+        "d NOT BETWEEN coalesce(NULL::DATE, d) AND coalesce(nullif('', '')::DATE, d)",
+    ]  # fmt: skip
+    rules = [
+        "(@ OR @)", "(@ OR @ AND @)", "(@ AND @)", "(NOT @)", "CASE WHEN @ THEN @ END",
+        "CASE WHEN @ THEN @ WHEN @ THEN @ ELSE @ END", "if(@, @, @)",
+    ]  # fmt: skip
+    rule = rng.choice(rules if depth and rng.random() < 0.8 else leaves)
+    return re.sub("@", lambda _: _condition(rng, depth - 1), rule)
+
+
+def test_random_filters_have_duckdbs_result_for_all_values() -> None:
+    rows = "SELECT nullif(i % 4, 3) AS s, DATE '2024-01-01' + nullif(i // 4, 3)::INT AS d FROM range(16) t(i)"
+    rng = random.Random(1)
+    with planning_gateway(1, {}, tables={"t": (rows, "coalesce(s, 0)")}) as gateway:
+        for _ in range(100):
+            sql = f"SELECT s, d FROM t WHERE {_condition(rng, 3)} ORDER BY ALL"
+            for _ in range(3):
+                check(gateway, sql.format(*rng.choices("012", k=sql.count("{}"))))
 
 
 def test_unknown_switch_does_not_affect_other_filters(gateway: PlanningGateway) -> None:
@@ -121,6 +160,7 @@ def test_unknown_switch_does_not_affect_other_filters(gateway: PlanningGateway) 
         "SELECT count(*) FROM requests WHERE CASE WHEN 1 = 0 THEN status = 500 END",
         "SELECT count(*) FROM requests WHERE CASE WHEN NULL THEN true ELSE status = 500 END",
         "SELECT count(*) FROM requests WHERE if(1 = 1, status = 500 OR service = 1, true) AND visitor > 9",
+        "SELECT count(*) FROM requests WHERE CASE WHEN 1 = 1 THEN '0.4' ELSE status END",
         "SELECT count(*) FROM requests WHERE status >= coalesce(499.5, status)",
         "SELECT count(*) FROM requests WHERE NULL = 1 OR status = 500",
         "SELECT count(*) FROM requests WHERE NOT (NULL = 1 OR status = 500)",
