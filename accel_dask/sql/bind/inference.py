@@ -272,6 +272,8 @@ def _clause_of(node: exp.Expr) -> tuple[exp.Expr | None, bool]:
     """
     is_aggregated = False
     while (parent := node.parent) is not None and not isinstance(parent, exp.Select):
+        if isinstance(parent, exp.Query) and node.arg_key == "order":
+            break  # This ORDER BY follows a query in parentheses.
         if isinstance(parent, exp.Lambda | exp.Comprehension):
             return None, False
         is_aggregated = not isinstance(parent, exp.Window) and (

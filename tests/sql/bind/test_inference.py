@@ -190,6 +190,12 @@ def test_types_pass_through_queries(database: duckdb.DuckDBPyConnection) -> None
     assert [sql for sql in statements if not found[sql].name] == []
 
 
+def test_sort_key_after_parentheses_ignores_outer_aliases() -> None:
+    names = bound("SELECT dt AS a, ((SELECT tz AS a FROM t) ORDER BY hour(a) LIMIT 1) AS b FROM t")
+    (key,) = (one for one in names.parsed.find_all(exp.Column) if one.name == "a")
+    assert names.type_of(key) in {UNKNOWN, Type.of("TIMESTAMPTZ")}
+
+
 def test_numbers_in_a_values_list(database: duckdb.DuckDBPyConnection) -> None:
     items = [*(f"2::{kind}" for kind in NUMBERS.values()), *NUMBER_LITERALS]
     draw = random.Random(ROUNDS)
