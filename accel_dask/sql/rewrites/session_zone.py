@@ -13,16 +13,17 @@ of the zone. Any other use is rewritten, or rejected if it cannot be rewritten.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.errors import UnsupportedQuery
-from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
-from accel_dask.sql.bind.binder import Bindings
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.sql.bind.binder import bind
 from accel_dask.sql.bind.inference import Inference, declared_type
+from accel_dask.sql.bind.sources import Joined
 from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.sql.frontends.duckdb.parameters import marker_edits
@@ -39,6 +40,9 @@ from accel_dask.sql.printers.duckdb import SplicedText, placeholders
 from accel_dask.sql.templates import SqlTemplate
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, called
 from accel_dask.sql.types import DATE, NULL, TIMESTAMP, TIMESTAMPTZ, TIMETZ, UNKNOWN, Kind, Type
+
+Routes = Mapping[str, DatasetRoute]
+"""The route of each table name in a statement, with only the columns that the user can see."""
 
 _OTHER: Final = Type("", Kind.OTHER)
 """The type of a value of which it is only known that it does not involve a time zone."""
@@ -60,11 +64,15 @@ CLOCK_UNITS: Final = frozenset(["hour", "minute", "second"])
 CALENDAR_UNITS: Final = frozenset(["day", "week", "month", "quarter", "year"])
 _PASSING: Final = (
     exp.Paren, exp.Alias, exp.Window, exp.Filter, exp.IgnoreNulls, exp.Min, exp.Max, exp.AnyValue,
-    exp.First, exp.Last, exp.FirstValue, exp.LastValue, exp.Lag, exp.Lead,
+    exp.First, exp.Last, exp.FirstValue, exp.LastValue, exp.Lag, exp.Lead, exp.ArgMax, exp.ArgMin,
 )  # fmt: skip
 """The nodes that return a value of their first operand."""
 _COMPARISONS: Final = (*BINARY_COMPARISONS, exp.Between, exp.In)
-_CHOICES: Final = (exp.Coalesce, exp.Greatest, exp.Least)
+_CHOICES: Final = (exp.Coalesce, exp.Greatest, exp.Least, exp.Case, exp.If, exp.Nullif)
+_ELAPSED_UNITS: Final = frozenset(["second", "millisecond", "microsecond"])
+"""The units for which `date_diff` does not depend on the time zone."""
+_CLAUSE_ORDER: Final[Mapping[str | None, int]] = {"with_": -3, "from_": -2, "joins": -1}
+"""The clauses that define columns, which are visited before the clauses that use them."""
 _INDIFFERENT: Final = (
     exp.Ordered, exp.Group, exp.Rollup, exp.Cube, exp.Count, exp.ApproxDistinct, exp.Exists,
     exp.From, exp.Join, exp.CTE,
@@ -138,38 +146,39 @@ def _is_local(text: str) -> bool | None:
 
 
 def zone_template(
-    parsed: ParsedQuery, zone: str, columns: Sequence[Column], parameters: Sequence[Type]
+    parsed: ParsedQuery, zone: str, routes: Routes, parameters: Sequence[Type]
 ) -> ZoneTemplate:
     """Compile `in_zone` for a result of `parse_fingerprint`. It raises the same errors."""
     # The rewrite reads the amount and the unit of an interval.
     fixed = [one.number for one in parsed.literals if isinstance(one.node.parent, exp.Interval)]
     markers = marker_edits(one for one in parsed.literals if one.number not in fixed)
-    sql = in_zone(parsed, zone, columns, parameters, markers)
+    sql = in_zone(parsed, zone, routes, parameters, markers)
     return ZoneTemplate(SqlTemplate.parse(sql), (*parsed.fixed, *fixed))
 
 
 def in_zone(
     parsed: ParsedQuery,
     zone: str,
-    columns: Sequence[Column],
+    routes: Routes,
     parameters: Sequence[Type],
     markers: Sequence[Edit] = (),
 ) -> str:
     """Rewrite `parsed` so that running it in UTC gives the same result as running it in `zone`.
 
-    `columns` are the columns of all tables that the statement reads. `parameters` has the type of
-    each parameter, and is empty if no values are bound. `markers` replace literals in the result.
+    `parameters` has the type of each parameter, and is empty if no values are bound. `markers`
+    replace literals in the result.
 
     Raises:
         UnsupportedQuery: If the statement uses an instant in a way that cannot be rewritten.
     """
+    columns = [column for route in routes.values() for column in route.columns]
     kinds = {*parameters, *(Type.of(column.type) for column in columns)}
     # Without its values, a statement is only described, and the zone does not affect its schema.
     is_unbound = parsed.parameters and not parameters
     if is_unbound or not (any(map(_has_zone, kinds)) or _may_use_zone(parsed)):
         return SplicedText(parsed, markers).all()
     try:
-        conversions = _Rewrite(parsed, zone, columns, parameters).conversions()
+        conversions = _Rewrite(parsed, zone, routes, parameters).conversions()
     except RecursionError as error:
         raise not_in_zone("Such a deeply nested statement", zone) from error
     changes = [Edit(start=one.start, end=one.end, replacement="") for one in conversions]
@@ -187,19 +196,16 @@ def in_zone(
 class _Rewrite(Inference):
     """Checks each syntax node while its type is inferred, and collects the conversions to add.
 
-    An unknown type could hide an instant, so this class resolves columns only by name, which always
-    succeeds. All columns and aliases with the same name must agree on whether they are instants.
+    An unknown type could hide an instant. If the binder cannot resolve a name, all columns and
+    aliases with that name in the statement must therefore agree on their date or time type.
     """
 
     def __init__(
-        self,
-        parsed: ParsedQuery,
-        zone: str,
-        columns: Iterable[Column],
-        parameters: Sequence[Type],
+        self, parsed: ParsedQuery, zone: str, routes: Routes, parameters: Sequence[Type]
     ) -> None:
+        tables = [(one.node, routes[one.table]) for one in parsed.tables]
         super().__init__(
-            Bindings(),
+            bind(parsed.tree, tables, parsed.find_all),
             {
                 id(node): parameters[number] if number < len(parameters) else NULL
                 for node, number in placeholders(parsed)
@@ -207,13 +213,18 @@ class _Rewrite(Inference):
         )
         self._text, self._zone, self._tree = SplicedText(parsed), zone, parsed.tree
         self._conversions: list[_Conversion] = []
-        self._used: set[str] = set()
-        self._columns: dict[str, set[Type]] = {}
-        for column in columns:
-            self._columns.setdefault(folded(column.name), set()).add(_coarse(Type.of(column.type)))
-        self._aliases: dict[str, list[exp.Expr]] = {}
-        for alias in self._tree.find_all(exp.Alias):
-            self._aliases.setdefault(folded(alias.alias), []).append(alias)
+        self._unresolved: set[str] = set()
+        self._named: dict[str, list[Type | exp.Expr]] = {}
+        """The type or the definition of each table column, struct field and alias, by name."""
+        for column in (column for route in routes.values() for column in route.columns):
+            kind = Type.of(column.type)
+            structs = kind.walk() if kind.parts and parsed.mentions(folded(column.name)) else ()
+            for name, found in [(column.name, kind), *(x for one in structs for x in one.fields)]:
+                self._named.setdefault(folded(name), []).append(found)
+        for alias in self._tree.find_all(exp.Alias, exp.PropertyEQ):
+            self._named.setdefault(folded(alias.alias_or_name), []).append(alias)
+        for field in self._tree.find_all(exp.ColumnDef):  # These are in a cast to a struct.
+            self._named.setdefault(folded(field.name), []).append(declared_type(field.args["kind"]))
         self._relations = {
             folded(node.name) for node in self._tree.find_all(exp.Table, exp.TableAlias)
         }
@@ -221,8 +232,8 @@ class _Rewrite(Inference):
     def conversions(self) -> list[_Conversion]:
         """Return the conversions. Those of operands precede those of the enclosing expressions."""
         self._kind(self._tree)
-        for name in sorted(self._used):
-            kinds = {*self._columns.get(name, ()), *map(self._kind, self._aliases.get(name, ()))}
+        for name in sorted(self._unresolved):
+            kinds = set(map(self._kind, self._named.get(name, ())))
             if len(kinds) > 1 or any(map(_is_unsupported, kinds)):
                 what = (
                     "has several types" if len(kinds) > 1 else "has a type that cannot be converted"
@@ -230,8 +241,8 @@ class _Rewrite(Inference):
                 raise not_in_zone(f"The name {name[:60]}, which {what},", self._zone)
         return self._conversions
 
-    def _kind(self, node: exp.Expr) -> Type:
-        return _coarse(self.of(node))
+    def _kind(self, value: Type | exp.Expr) -> Type:
+        return _coarse(value if isinstance(value, Type) else self.of(value))
 
     def _infer(self, node: exp.Expr) -> Type:
         self._known[id(node)] = node, UNKNOWN  # An alias can refer to itself.
@@ -239,13 +250,19 @@ class _Rewrite(Inference):
             raise self._refusal(node)
         if isinstance(node, exp.Placeholder) or (isinstance(node, exp.Column) and not node.is_star):
             return super()._infer(node)
-        if isinstance(node, exp.Join):
-            self._used.update(folded(name.name) for name in node.args.get("using") or ())
-        if any(_is_unsupported(self.of(child)) for child in node.iter_expressions()):
+        children = sorted(node.iter_expressions(), key=lambda x: _CLAUSE_ORDER.get(x.arg_key, 0))
+        if any(_is_unsupported(self.of(child)) for child in children):
             raise self._refusal(node)
         if isinstance(node, exp.Query):
             return self._query(node)
-        instants = [child for child in node.iter_expressions() if self.of(child) == TIMESTAMPTZ]
+        if isinstance(node, exp.Join):
+            self._check_using(node)
+        if isinstance(node, exp.WithinGroup) and any(
+            self.of(key.this) == TIMESTAMPTZ for key in node.expression.expressions
+        ):
+            is_single = all(self.of(one).is_number for one in node.this.iter_expressions())
+            return TIMESTAMPTZ if is_single else UNKNOWN  # A list of fractions gives a list.
+        instants = [child for child in children if self.of(child) == TIMESTAMPTZ]
         is_handled = self._operator(node, instants) or self._call(node, instants)
         if _is_indifferent(node) or isinstance(node, exp.Column):
             return _OTHER
@@ -253,30 +270,40 @@ class _Rewrite(Inference):
             raise self._refusal(node)
         if isinstance(node, _PASSING) and is_handled:
             return self.of(node.this).plain
-        found = TIMESTAMPTZ if instants and isinstance(node, _CHOICES) else super()._infer(node)
+        is_instant = instants and isinstance(node, (*_CHOICES, exp.Order, exp.DateBin))
+        found = TIMESTAMPTZ if is_instant else super()._infer(node)
         return found if all(found.walk()) else _OTHER
 
     def _column(self, node: exp.Expr) -> Type:
         assert isinstance(node, exp.Column)
+        if id(node) in self._bindings.item_names:  # A sort key needs no conversion.
+            return _OTHER
+        if found := super()._column(node):
+            return _coarse(found)
         name, table = folded(node.name), folded(node.table)
-        is_defined = name in self._columns or name in self._aliases
-        if not table and not is_defined and name in CLOCK_WORDS:
+        if not table and name not in self._named and name in CLOCK_WORDS:
             return self._clock(node, name)
         # Anything else might be a whole row or the field of a struct.
-        is_plain = (
-            table in self._relations and table not in self._columns and table not in self._aliases
-            if table
-            else name not in self._relations
-        )
-        if not (is_defined and is_plain):
+        is_plain = table in self._relations if table else name not in self._relations
+        # DuckDB gives a duplicate of the column `ts` a name such as `ts_1`.
+        stem, _, suffix = name.rpartition("_")
+        may_be_duplicate = suffix.isdecimal() and stem in self._named
+        if not is_plain or name not in self._named or table in self._named or may_be_duplicate:
             raise not_in_zone(f"The name {node.sql()[:60]}, whose type is unknown,", self._zone)
-        self._used.add(name)
-        if name in self._columns:
-            return next(iter(self._columns[name]))
-        # In `sum(x) AS x`, the type comes from another alias. `conversions` checks that all agree.
-        aliases = self._aliases[name]
-        usable = (one for one in aliases if id(one) not in self._known or self.of(one))
-        return self._kind(next(usable, aliases[0]))
+        self._unresolved.add(name)
+        # Use a type that is already known, because an alias can depend on `node`.
+        named = self._named[name]
+        known = (x for x in named if isinstance(x, Type) or (id(x) in self._known and self.of(x)))
+        return self._kind(next(known, named[0]))
+
+    def _check_using(self, join: exp.Join) -> None:
+        """Require that USING compares no instant with a value of another type."""
+        scope = self._bindings.scopes.get(id(join.parent), Joined())
+        sides = Joined(scope.members, merged=scope.merged)
+        for name in (folded(one.name) for one in join.args.get("using") or ()):
+            # The scope does not have the right side of a semi join or an anti join.
+            if join.kind in {"SEMI", "ANTI"} or not self._shared(name, sides, join):
+                self._unresolved.add(name)
 
     def _query(self, node: exp.Query) -> Type:
         """Return the type of a subquery's result."""
@@ -297,19 +324,22 @@ class _Rewrite(Inference):
     def _operator(self, node: exp.Expr, instants: list[exp.Expr]) -> bool:
         """Add the conversions that an operator needs, and return whether it is supported."""
         if isinstance(node, _PASSING):
-            return not (node.args.get("default") or node.expressions)
+            return not (node.args.get("default") or node.args.get("count") or node.expressions)
         if isinstance(node, exp.Cast):
             return self._cast(node)
         if isinstance(node, exp.Add | exp.Sub):
             return self._shift(node)
         if isinstance(node, exp.AtTimeZone):
             return self._is_converted(node, node.this)
-        if not (instants and isinstance(node, (*_COMPARISONS, *_CHOICES))):
+        operands = _converted_operands(node) if instants else []
+        if not operands or not {*map(id, instants)} <= {*map(id, operands)}:
             return False
-        for operand in node.iter_expressions():
+        if isinstance(node, exp.Nullif) and instants[0] is not node.this:
+            return False  # The first operand would be returned without its conversion.
+        for operand in operands:
             if isinstance(node, exp.In) and self.of(operand) != TIMESTAMPTZ:
                 raise self._refusal(node)
-            self._to_instant(operand)
+            self._to_instant(operand.args["true"] if operand.arg_key == "ifs" else operand)
         return True
 
     def _cast(self, node: exp.Cast) -> bool:
@@ -367,10 +397,10 @@ class _Rewrite(Inference):
         if name in FIELDS or name in {"date", "strftime"}:
             self._wrap(instants[0])
             return True
-        return name in TO_UNIX_TIME
+        return name in TO_UNIX_TIME or isinstance(node, exp.DateBin | exp.Order)
 
     def _clock(self, node: exp.Expr, name: str) -> Type:
-        if name in _NOT_REWRITTEN or name in self._columns or name in self._aliases:
+        if name in _NOT_REWRITTEN or name in self._named:
             raise self._refusal(node)
         if name in _NOW:
             return TIMESTAMPTZ
@@ -419,6 +449,16 @@ class _Rewrite(Inference):
 
     def _refusal(self, node: exp.Expr) -> UnsupportedQuery:
         return not_in_zone(node.sql("duckdb")[:80], self._zone)
+
+
+def _converted_operands(node: exp.Expr) -> list[exp.Expr]:
+    """Return the operands of `node` that DuckDB converts to TIMESTAMPTZ if any has that type."""
+    if isinstance(node, exp.Case | exp.If):
+        return [one for one in node.iter_expressions() if one.arg_key != "this"]
+    is_elapsed = called(node) in names_of("date_diff") and unit_of(node) in _ELAPSED_UNITS
+    if is_elapsed or isinstance(node, (*_COMPARISONS, *_CHOICES)):
+        return [one for one in node.iter_expressions() if one.arg_key != "unit"]
+    return []
 
 
 def _is_opaque(node: exp.Expr) -> bool:

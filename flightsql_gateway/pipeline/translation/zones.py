@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import NamedTuple
 
 import pyarrow as pa
 
 from accel_dask.errors import StaleEpoch, UnknownTable
-from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
+from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql import types
 from accel_dask.sql.frontends.duckdb.statement import Statement
 from accel_dask.sql.rewrites.session_zone import (
+    Routes,
     ZoneTemplate,
     in_zone,
     moments,
@@ -28,9 +29,8 @@ from flightsql_gateway.pipeline.requests.request import TranslationContext
 
 class _Compiled(NamedTuple):
     template: ZoneTemplate
-    tables: list[str]
-    columns: list[Column]
-    """The visible columns of `tables` that the template was compiled for."""
+    routes: Routes
+    """The tables that the template was compiled for."""
 
 
 def check_catalog_query(query: Query, zone: str, *, is_dependent: bool) -> None:
@@ -61,38 +61,44 @@ def with_zone(
     cache, fingerprint = planner.caches[tenant], statement.fingerprint
     inputs = zone, query.principal.roles, moments(fingerprint.literals), *parameters
     known = cache.get(_Compiled, inputs, fingerprint)
-    if known is None or known.columns != _columns(known.tables, context):
+    if known is None or _has_changed(known.routes, context):
         parsed = planner.statement(query, is_cancelled, statement)
-        names = sorted({table.table for table in parsed.tables})
-        columns = _columns(names, context)
+        found = _routes(sorted({table.table for table in parsed.tables}), context)
         with context.compile_lock:
-            known = _Compiled(zone_template(parsed, zone, columns, parameters), names, columns)
-        size = 4 * len(statement.text) + 8 * len(columns)
+            known = _Compiled(zone_template(parsed, zone, found, parameters), found)
+        size = 4 * len(statement.text) + 8 * sum(len(one.columns) for one in found.values())
         cache.put(known, inputs, fingerprint, known.template.fixed, size)
-    template, names, columns = known
+    template, routes = known
     tree = partial(statement.parsed, tenant, planner.routing.current().quota_of(tenant))
     source = Statement(
-        template.sql.fill(fingerprint.literals), lambda: in_zone(tree(), zone, columns, parameters)
+        template.sql.fill(fingerprint.literals), lambda: in_zone(tree(), zone, routes, parameters)
     )
 
     def verify(_routes: object) -> None:
-        if [(c.name, c.type) for c in _columns(names, context)] != [
-            (c.name, c.type) for c in columns
-        ]:
+        if _has_changed(routes, context):
             raise StaleEpoch.of_columns()
 
     return query.with_statement(statement, source, verify=verify)
 
 
-def _columns(names: list[str], context: TranslationContext) -> list[Column]:
-    """Return the columns that the user can see in the named tables."""
+def _has_changed(routes: Routes, context: TranslationContext) -> bool:
+    """Return whether the name or type of a visible column differs from that in `routes`."""
+    return any(
+        [(c.name, c.type) for c in now.columns] != [(c.name, c.type) for c in routes[name].columns]
+        for name, now in _routes(routes, context).items()
+        if now.columns is not routes[name].columns
+    )
+
+
+def _routes(names: Collection[str], context: TranslationContext) -> Routes:
+    """Return the named tables, with the columns that the user can see."""
     tenant = context.principal.tenant
     routes = {folded(one.dataset_id.name): one for one in visible_routes(context.routing(), tenant)}
     for name in names:
         if folded(name) not in routes:
             context.check_dataset(name)
             raise UnknownTable(f"Tenant {tenant} has no table {name[:64]!r}.")
-    return [column for name in names for column in routes[folded(name)].columns]
+    return {name: routes[folded(name)].derive(DatasetRoute.schema_only) for name in names}
 
 
 def _parameter_kinds(parameters: bytes) -> list[types.Type]:

@@ -32,6 +32,7 @@ EVENTS = pa.table(
         "d": [moment.date() for moment in MOMENTS],
     }
 )
+OTHERS = pa.table({"ts": EVENTS["wall"], "s": EVENTS.select(["ts"]).to_struct_array()})
 SUPPORTED = [
     "SELECT * FROM events",
     "SELECT day(ts), count(*) FROM events JOIN events b USING (ts) GROUP BY ALL ORDER BY ALL",
@@ -60,6 +61,28 @@ SUPPORTED = [
     "SELECT count(*) FROM events WHERE ts < now() + INTERVAL 90 YEAR AND ts > current_date - 90000",
     "SELECT avg(n) AS n FROM (SELECT s.n AS n FROM (SELECT id AS n FROM events) s)",
     "WITH a AS (SELECT ts AS t FROM events) SELECT max(t) AS t, hour(min(a.t)) AS h FROM a",
+    "SELECT CAST(ts AS DATE) AS ts, count(*) AS n FROM events GROUP BY 1 ORDER BY ts LIMIT 5",
+    "SELECT ts::DATE AS ts, hour(max(ts)) AS h FROM events WHERE hour(ts) < 9 GROUP BY ts::DATE",
+    "SELECT ts::DATE AS ts, hour(ts) AS h FROM events a JOIN events b USING (ts)",
+    "SELECT hour(wall) FROM (SELECT ts AS wall FROM events)",
+    "SELECT hour(t) FROM (SELECT t::DATE AS t FROM (SELECT ts AS t FROM events))",
+    "SELECT hour(e.ts), hour(o.ts) FROM events e JOIN others o ON e.ts = o.ts",
+    "SELECT id FROM events e WHERE EXISTS (FROM others WHERE ts = e.ts AND hour(ts) = 1)",
+    "SELECT hour(s.ts) AS a, hour(ts) AS b FROM others",
+    "SELECT ts::DATE AS ts FROM events UNION SELECT ts::DATE FROM others ORDER BY ts LIMIT 9",
+    (
+        "WITH RECURSIVE r AS (SELECT min(ts) AS t, 1 AS n FROM events UNION ALL "
+        "SELECT t + INTERVAL 9 HOUR AS t, n + 1 AS n FROM r WHERE n < 9) SELECT hour(t) FROM r"
+    ),
+    "SELECT CASE WHEN id > 1 THEN ts ELSE wall END FROM events",
+    "SELECT CASE id % 4 WHEN 0 THEN ts WHEN 1 THEN d WHEN 2 THEN '2024-07-01' END AS c FROM events",
+    "SELECT hour(if(id % 2 = 0, wall, ts)) AS a, nullif(ts, '2024-03-09 06:45') AS b FROM events",
+    "SELECT hour(arg_max(ts, id)) AS a, min_by(id, ts) AS b FROM events GROUP BY d",
+    "SELECT hour(first(ts ORDER BY id)) AS a, last(id ORDER BY ts) AS b FROM events GROUP BY d",
+    "SELECT hour(percentile_disc(0.5) WITHIN GROUP (ORDER BY ts)) AS h FROM events GROUP BY d",
+    "SELECT date_diff('second', wall, ts) a, datediff('millisecond', ts, d) b FROM events",
+    "SELECT time_bucket(INTERVAL 1 DAY, ts) FROM events",
+    "SELECT hour(time_bucket(INTERVAL 1 MONTH, ts)) a, time_bucket('7 minutes', ts) b FROM events",
 ]
 REFUSED = [
     "SELECT ts::VARCHAR FROM events",
@@ -68,18 +91,29 @@ REFUSED = [
     "SELECT ts.hour() FROM events",
     "SELECT hour(COLUMNS('ts')) FROM events",
     "SELECT hour(b) FROM events AS e(a, b)",
-    "SELECT hour(wall) FROM (SELECT ts AS wall FROM events)",
-    "SELECT hour(t) FROM (SELECT t::DATE AS t FROM (SELECT ts AS t FROM events))",
+    "SELECT ts::DATE AS ts FROM events GROUP BY 1 HAVING hour(ts) = 0",
+    "SELECT wall AS a, ((SELECT ts AS a FROM events) ORDER BY hour(a) LIMIT 1) AS b FROM events",
+    "SELECT id FROM events JOIN others USING (ts)",
+    "SELECT id FROM events SEMI JOIN others USING (ts)",
+    "SELECT hour(ts) FROM (SELECT s.* FROM others)",
+    "SELECT hour(ts) FROM (SELECT unnest(row(wall)::STRUCT(ts TIMESTAMP)) FROM events)",
+    "SELECT hour(ts_1), (SELECT 1 AS ts_1) FROM (SELECT ts, ts, unnest({'a': 1}) FROM events)",
+    "SELECT hour(ts) FROM (SELECT unnest({'ts': wall}) FROM events)",
     "SELECT hour(ts) FROM (SELECT * REPLACE (wall AS ts) FROM events)",
     'SELECT hour("max(ts)") FROM (SELECT max(ts) FROM events)',
     "SELECT ts FROM events UNION SELECT wall FROM events",
     "SELECT id FROM events WHERE ts IN ('2024-03-31', '2024-04-01')",
     "SELECT id FROM events WHERE wall IN (SELECT ts FROM events)",
     "SELECT id FROM events WHERE wall = ANY (SELECT ts FROM events)",
-    "SELECT CASE WHEN id > 1 THEN ts ELSE wall END FROM events",
+    "SELECT CASE wall WHEN ts THEN ts END FROM events",
+    "SELECT nullif(wall, ts) FROM events",
+    "SELECT arg_max(ts, id, 2)::VARCHAR FROM events",
+    "SELECT string_agg(ts, ',' ORDER BY id) FROM events",
+    "SELECT (percentile_disc([0.5]) WITHIN GROUP (ORDER BY ts))::VARCHAR FROM events",
+    "SELECT date_diff('day', wall, ts) FROM events",
     "SELECT strftime(ts, '%z') FROM events",
     "SELECT strptime('2024 +01', '%Y %z')",
-    "SELECT time_bucket(INTERVAL 1 DAY, ts) FROM events",
+    "SELECT time_bucket(INTERVAL 1 DAY, ts, wall) FROM events",
     "SELECT date_part('timezone', ts) FROM events",
     "SELECT ts - ts FROM events",
     "SELECT count(*) OVER (ORDER BY ts RANGE INTERVAL 1 DAY PRECEDING) FROM events",
@@ -95,7 +129,8 @@ REFUSED = [
 def gateway():
     world = World()
     world.tenant("acme")
-    executor = world.serve("acme", {"events": (1, [EVENTS.slice(0, 200), EVENTS.slice(200)])})
+    shards = [EVENTS.slice(0, 200), EVENTS.slice(200)]
+    executor = world.serve("acme", {"events": (1, shards), "others": (1, [OTHERS])})
     executor.database.execute("SET GLOBAL TimeZone = 'UTC'")
     world.start()
     yield world
@@ -133,6 +168,7 @@ def test_results_match_duckdb_in_the_same_zone(cursor, zone):
     fetch(cursor, f"SET TimeZone = '{zone}'")
     with duckdb.connect() as oracle:
         oracle.from_arrow(EVENTS).create("events")
+        oracle.from_arrow(OTHERS).create("others")
         oracle.execute(f"SET TimeZone = '{zone}'")
         ours = {sql: outcome(cursor, sql) for sql in SUPPORTED}
         theirs = {sql: contents(oracle.sql(sql).to_arrow_table()) for sql in SUPPORTED}
@@ -143,6 +179,13 @@ def test_results_match_duckdb_in_the_same_zone(cursor, zone):
 def test_other_uses_of_instants_are_rejected(cursor):
     fetch(cursor, "SET TimeZone = 'Europe/Berlin'")
     assert [sql for sql in REFUSED if "session time zone" not in str(outcome(cursor, sql))] == []
+
+
+def test_compiled_statement_is_not_reused_for_another_unit(cursor):
+    fetch(cursor, "SET TimeZone = 'Europe/Berlin'")
+    sql = "SELECT id FROM events WHERE date_diff('second', wall, ts) > 0"
+    fetch(cursor, sql)
+    assert "session time zone" in outcome(cursor, sql.replace("second", "day"))
 
 
 def test_zone_belongs_to_the_session_and_applies_to_the_clock(gateway, cursor, monkeypatch):
