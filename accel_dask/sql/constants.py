@@ -832,7 +832,9 @@ def _unified(options: Sequence[Constant]) -> list[Constant]:
     ]
     kinds, bits = {one.kind for one in typed}, {one.bits for one in typed}
     convert: Callable[[Constant], Constant]
-    if kinds & TIMES and kinds <= {*TIMES, "string"}:
+    # A string that meets NULL or another string before it meets a time becomes a VARCHAR.
+    untyped = sum(one is NULL or one.kind == "string" for one in options)
+    if kinds & TIMES and kinds <= (TIMES if untyped > 1 else {*TIMES, "string"}):
         convert = partial(_as_time, max(kinds & TIMES, key=(DATE, TIMESTAMP, TIMESTAMPTZ).index))
     elif kinds and kinds <= _STRINGS:
         convert = _as_text

@@ -70,6 +70,7 @@ RULES: Final = {
         time_bucket({i}, {t}) | CAST({s} AS TIMESTAMP) | ({d} + TIME '10:30')
         (TIME '23:59:59.5' + {d}) | ({t} + CAST({s} AS TIME)) | NULL::TIMESTAMPTZ
         coalesce({t}, {t}) | coalesce(NULL::TIMESTAMP, '2024-01-31 10:00', {d})
+        coalesce(NULL, '2024-01-31', {t}) | CASE WHEN {b} THEN '2024-01-31' WHEN {b} THEN {t} END
         CASE WHEN {b} THEN '2024-01-31 10:00+02' ELSE {t} END""",
     "i": """({i} + {i}) | ({i} - {i}) | (- {i}) | ({n} * {i}) | ({i} * {n}) | INTERVAL ({n}) {u}
         to_{u}s({n}) | CAST({n}||' {u}s' AS INTERVAL) | greatest({i}, {i})

@@ -7,7 +7,8 @@ of the following becomes `day >= '2026-03-01'`, which prunes shards:
     CASE WHEN '2026-03-01' IS NULL THEN true ELSE day >= '2026-03-01' END
     day >= coalesce('2026-03-01', day)
 
-Such a constant condition is called a *switch*.
+Such a constant condition is called a *switch*. An operand that is removed is not checked for type
+errors.
 """
 
 from __future__ import annotations
@@ -104,6 +105,8 @@ def _candidates(parsed: ParsedQuery) -> Sequence[exp.Expr]:
 def _is_accepted(node: exp.Expr, names: Names) -> bool:
     if isinstance(node, exp.Column):
         return names.bindings.find(node) is not None  # An unknown column must remain an error.
+    if isinstance(node, exp.If) and not node.args.get("false"):
+        return False  # This is a branch of a CASE, or an invalid call.
     # The conversion to any other common type could change a value.
     exact = {DATE, TIMESTAMP, TIMESTAMPTZ} if isinstance(node, exp.Coalesce) else {BOOLEAN}
     return names.type_of(node) in exact

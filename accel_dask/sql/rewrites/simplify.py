@@ -9,7 +9,11 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.sql.bind.resolve import bound
 from accel_dask.sql.bind.scopes import Names
 from accel_dask.sql.frontends.duckdb.parameters import parameterized, unshared
-from accel_dask.sql.rewrites.optional_filters import has_optional_filters, optional_filters
+from accel_dask.sql.rewrites.optional_filters import (
+    OptionalFilters,
+    has_optional_filters,
+    optional_filters,
+)
 from accel_dask.sql.rewrites.time_ranges import compared_outputs, filters_computed_time
 from accel_dask.sql.subtrees import Subtree
 from accel_dask.sql.templates import SqlTemplate
@@ -20,12 +24,22 @@ Merge = Callable[[ParsedQuery], Names | None]
 
 
 class Simplification(NamedTuple):
-    """A compiled rewrite. It serves all values of the statement's parameters."""
+    """The compiled rewrites, of which the first that applies to a run's values is used."""
 
-    fill: Callable[[Values], str | None]
-    """Returns the new statement, or None if the rewrite does not apply to the values."""
-    composed: Callable[[ParsedQuery, Values, Merge], str]
-    """Returns the same with its parts, given the tree with these values."""
+    filters: OptionalFilters | None
+    merged: SqlTemplate | None
+    """The statement with its subqueries pulled up."""
+
+    def fill(self, values: Values) -> str | None:
+        """Return the new statement, or None if no rewrite applies to `values`."""
+        simpler = self.filters.fill(values) if self.filters else None
+        return simpler or (self.merged.fill(values) if self.merged else None)
+
+    def composed(self, parsed: ParsedQuery, values: Values, merge: Merge) -> str:
+        """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
+        if self.filters and self.filters.fill(values):
+            return self.filters.composed(parsed, values)
+        return Subtree.of(merged.parsed) if (merged := merge(parsed)) else ""
 
 
 def may_simplify(parsed: ParsedQuery) -> bool:
@@ -49,12 +63,7 @@ def simplification(
     if not routes or not may_simplify(parsed):
         return None
     names = bound(parameterized(unshared(parsed)), routes, has_definitions=has_definitions)
-    if found := optional_filters(names, literals):
-        return Simplification(found.fill, lambda tree, values, _: found.composed(tree, values))
-    if filters_computed_time(names) and (merged := merge(names.parsed)):
-        return Simplification(SqlTemplate.parse(merged.parsed.text).fill, _merged)
-    return None
-
-
-def _merged(parsed: ParsedQuery, _: Values, merge: Merge) -> str:
-    return Subtree.of(merged.parsed) if (merged := merge(parsed)) else ""
+    filters = optional_filters(names, literals)
+    merged = merge(names.parsed) if filters_computed_time(names) else None
+    template = SqlTemplate.parse(merged.parsed.text) if merged else None
+    return Simplification(filters, template) if filters or template else None

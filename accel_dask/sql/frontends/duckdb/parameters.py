@@ -91,6 +91,8 @@ _TIME_CALLS: Final = frozenset(
     [*CLOCK_KINDS, "date", "epoch_ms", "make_date", "make_timestamp", "strptime", "to_timestamp"]
 )
 _AFTER_GROUPING: Final = (exp.Having, exp.Qualify)
+_MAX_OPERANDS: Final = 32
+"""The literals of a longer CASE or call are fixed, because each would examine all the others."""
 _MAX_TIMES_LENGTH: Final = 500
 """Outside a condition, a longer list of times is no parameter, because rewrites can copy it."""
 
@@ -346,7 +348,7 @@ def is_compared_value(node: exp.Expr) -> bool:
     In arithmetic with a column, a literal and a parameter can have different types.
     """
     operand = _largest_constant(node)
-    is_combined = isinstance(operand.parent, exp.Add | exp.Sub | exp.Coalesce)
+    is_combined = isinstance(operand.parent, exp.Add | exp.Sub)
     return operand.arg_key != "field" and not is_combined and is_value(node)
 
 
@@ -438,6 +440,8 @@ def _largest_constant(node: exp.Expr) -> exp.Expr:
     while (parent := node.parent) is not None:
         if parent.arg_key == "ifs":  # the branch of a CASE is not an expression
             parent = parent.parent or parent
+        if len(parent.args.get("ifs") or parent.expressions) > _MAX_OPERANDS:
+            break
         # A comparison with a column is by far the most common case.
         is_compared = isinstance(parent, _COMPARISONS) and type(parent.this) is exp.Column
         operands = () if is_compared else operands_of(parent) or ()

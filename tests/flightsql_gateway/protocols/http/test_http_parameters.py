@@ -94,6 +94,7 @@ def test_cached_results_depend_on_the_values(root: httpx.Client) -> None:
         ("c = ?", "c3"),
         ("c IN ?", ["c3", "other"]),
         ("day >= ?", "2026-03-01"),
+        ("day >= coalesce(?, day)", "2026-03-01"),
         ("ts >= ?", "2026-02-15T00:00:00"),
         ("price = ?", "3.10"),
         ("k > ?", 2),
