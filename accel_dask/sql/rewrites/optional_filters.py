@@ -24,7 +24,14 @@ from accel_dask.sql.calls import is_aggregate
 from accel_dask.sql.compose import Sql, joined
 from accel_dask.sql.constants import evaluator, is_constant, list_evaluator
 from accel_dask.sql.folding import branches_of
-from accel_dask.sql.nodes import COMPARISON_SIGNS, conjuncts_of, flat, has_only, unparenthesized
+from accel_dask.sql.nodes import (
+    COMPARISON_SIGNS,
+    conjuncts_of,
+    flat,
+    has_only,
+    outermost,
+    unparenthesized,
+)
 from accel_dask.sql.printers.duckdb import SplicedText
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, span_of
@@ -39,7 +46,10 @@ _COMPARED_EXACTLY: Final = ({"integer"}, {"string"}, {"text"}, {"string", "text"
 
 _Write = Callable[[Values], str]
 _Resolve = Callable[[Values], bool | str | None]
-"""Returns the value of a condition, or simpler SQL for it, or None if it must stay unchanged."""
+"""Returns the value of a condition, or simpler SQL for it, or None if it must stay unchanged.
+
+The SQL can be an operand of AND. It has few parentheses, because the gate limits their nesting.
+"""
 
 
 class _Part(NamedTuple):
@@ -70,14 +80,15 @@ class OptionalFilters(NamedTuple):
         if all(one is None for one in found):
             return None
         pairs = zip(self.filters, found, strict=True)
-        return self.sql.fill([*values, *[_sql(one.either(new, values)) for one, new in pairs]])
+        filters = [one.write(values) if new is None else _enclosed(new) for one, new in pairs]
+        return self.sql.fill([*values, *filters])
 
     def composed(self, parsed: ParsedQuery, values: Values) -> str:
         """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
         text = SplicedText(parsed)
         filters = _filters(parsed, self.accepted, lambda span: lambda _: text.cut(*span))
         found = ((node, part.simpler(values)) for node, part in filters)
-        edits = [_edit(node, _sql(new)) for node, new in found if new is not None]
+        edits = [_edit(node, _enclosed(new)) for node, new in found if new is not None]
         return SplicedText(parsed, edits).all()
 
 
@@ -127,9 +138,10 @@ def _filters(
         if not isinstance(select, exp.Select) or not _is_source(select):
             continue
         for node in conjuncts_of(where.this):
-            part = None if _is_switch(node) else _Compiler(writer, rejected).whole(node)
-            if part and not any(_has_effect(one, rejected) for one in node.walk()):
-                yield node, part
+            resolve = None if _is_switch(node) else _Compiler(writer, rejected).resolver(node)
+            span = span_of(whole := outermost(node, exp.Paren))
+            if resolve and span and not any(_has_effect(one, rejected) for one in node.walk()):
+                yield whole, _Part(resolve, writer(span))
 
 
 class _Compiler(NamedTuple):
@@ -138,12 +150,8 @@ class _Compiler(NamedTuple):
     depth: int = 0
     is_negated: bool = False
 
-    def whole(self, node: exp.Expr) -> _Part | None:
+    def resolver(self, node: exp.Expr) -> _Resolve | None:
         """Compile a condition, or return None if it has no switch."""
-        resolve, span = self._resolver(node), span_of(node)
-        return _Part(resolve, self.writer(span)) if resolve and span else None
-
-    def _resolver(self, node: exp.Expr) -> _Resolve | None:
         node = unparenthesized(node)
         if _is_switch(node):
             return _switch(node)
@@ -167,10 +175,15 @@ class _Compiler(NamedTuple):
 
     def parts(self, nodes: Sequence[exp.Expr]) -> list[_Part]:
         """Compile the operands of a condition, or return nothing if none of them has a switch."""
-        resolvers = [*map(self._resolver, nodes)]
+        resolvers = [*map(self.resolver, nodes)]
         if not any(resolvers) or not all(map(span_of, nodes)):
             return []
-        return [_Part(x, self.writer(_span(one))) for x, one in zip(resolvers, nodes, strict=True)]
+        return [_Part(x, self._operand(one)) for x, one in zip(resolvers, nodes, strict=True)]
+
+    def _operand(self, node: exp.Expr) -> _Write:
+        write = self.writer(_span(node))
+        is_operand = isinstance(node.parent, exp.Connector)
+        return write if is_operand else lambda values: _enclosed(write(values))
 
     def _comparison(self, node: exp.Expr) -> _Resolve | None:
         """Compile a comparison of `x` with `coalesce(constant, x)`."""
@@ -207,14 +220,16 @@ def _connected(is_or: bool, parts: Sequence[_Part], values: Values) -> bool | st
     if all(one is None for one in found):
         return None
     pairs = zip(parts, found, strict=True)
-    rest = [Sql("({})", one.either(new, values)) for one, new in pairs if new is not (not is_or)]
-    return Sql("({})", joined(" OR " if is_or else " AND ", rest)) if rest else not is_or
+    rest = [sql for one, new in pairs if isinstance(sql := one.either(new, values), str)]
+    if is_or and len(rest) > 1:
+        return _enclosed(joined(" OR ", rest))
+    return joined(" AND ", rest) if rest else not is_or
 
 
 def _negated(part: _Part, values: Values) -> bool | str | None:
     if isinstance(found := part.simpler(values), bool):
         return not found
-    return found and Sql("(NOT {})", found)
+    return found and Sql("NOT ({})", found)
 
 
 def _chosen(parts: Sequence[_Part], values: Values) -> bool | str | None:
@@ -226,8 +241,7 @@ def _chosen(parts: Sequence[_Part], values: Values) -> bool | str | None:
         if truth:
             result = then
             break
-    found = result.either(result.simpler(values), values) if result else "NULL"
-    return found if isinstance(found, bool) else Sql("({})", found)
+    return result.either(result.simpler(values), values) if result else "NULL"
 
 
 def _compared(operand: _Write, limits: dict[str, _Part], values: Values) -> str | None:
@@ -240,7 +254,7 @@ def _compared(operand: _Write, limits: dict[str, _Part], values: Values) -> str 
         for sign, one in limits.items()
         if not are_null[sign]
     ]
-    return Sql("({})", joined(" AND ", tests or [Sql("{} IS NOT NULL", operand(values))]))
+    return joined(" AND ", tests or [Sql("{} IS NOT NULL", operand(values))])
 
 
 def _has_effect(node: exp.Expr, rejected: Container[int]) -> bool:
@@ -280,8 +294,8 @@ def _switch(node: exp.Expr) -> Callable[[Values], bool | None]:
     return is_listed
 
 
-def _sql(condition: bool | str) -> str:
-    return condition if isinstance(condition, str) else "true" if condition else "false"
+def _enclosed(condition: bool | str) -> str:
+    return Sql("({})", condition if isinstance(condition, str) else str(condition).lower())
 
 
 def _span(node: exp.Expr) -> tuple[int, int]:

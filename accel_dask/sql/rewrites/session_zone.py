@@ -324,7 +324,8 @@ class _Rewrite(Inference):
     def _operator(self, node: exp.Expr, instants: list[exp.Expr]) -> bool:
         """Add the conversions that an operator needs, and return whether it is supported."""
         if isinstance(node, _PASSING):
-            return not (node.args.get("default") or node.args.get("count") or node.expressions)
+            has_more = node.args.get("default") or node.args.get("count") or node.expressions
+            return node.this is not None and not has_more
         if isinstance(node, exp.Cast):
             return self._cast(node)
         if isinstance(node, exp.Add | exp.Sub):
@@ -372,7 +373,9 @@ class _Rewrite(Inference):
 
     def _is_converted(self, node: exp.Expr, value: exp.Expr) -> bool:
         """Check an explicit conversion of `value` to or from a time zone."""
-        if self.of(value) not in {TIMESTAMP, TIMESTAMPTZ}:
+        # The type of the result is not known if the zone is NULL.
+        has_null = NULL in map(self.of, node.iter_expressions())
+        if has_null or self.of(value) not in {TIMESTAMP, TIMESTAMPTZ}:
             raise self._refusal(node)
         return True
 

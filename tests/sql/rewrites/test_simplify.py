@@ -6,6 +6,7 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Iterator
+from functools import reduce
 
 import duckdb
 import pytest
@@ -148,6 +149,14 @@ def test_random_filters_have_duckdbs_result_for_all_values() -> None:
             sql = f"SELECT s, d FROM t WHERE {_condition(rng, 3)} ORDER BY ALL"
             for _ in range(3):
                 check(gateway, sql.format(*rng.choices("012", k=sql.count("{}"))))
+
+
+@pytest.mark.parametrize(
+    "level", ["(1 = 0 OR 1 = 1 AND {})", "(1 = 0 OR status = 2 OR 1 = 1 AND status > 0 AND {})"]
+)
+def test_deeply_nested_filters_stay_within_the_limit(gateway: PlanningGateway, level: str) -> None:
+    where = reduce(lambda inner, _: level.format(inner), range(28), "status = 500")
+    check(gateway, f"SELECT count(*) FROM requests WHERE {where}")
 
 
 def test_unknown_switch_does_not_affect_other_filters(gateway: PlanningGateway) -> None:

@@ -107,6 +107,8 @@ REFUSED = [
     "SELECT id FROM events WHERE wall = ANY (SELECT ts FROM events)",
     "SELECT CASE wall WHEN ts THEN ts END FROM events",
     "SELECT nullif(wall, ts) FROM events",
+    "SELECT epoch(coalesce(wall AT TIME ZONE NULL, wall)) FROM events",
+    "SELECT epoch(coalesce(timezone(NULL, wall), wall)) FROM events",
     "SELECT arg_max(ts, id, 2)::VARCHAR FROM events",
     "SELECT string_agg(ts, ',' ORDER BY id) FROM events",
     "SELECT (percentile_disc([0.5]) WITHIN GROUP (ORDER BY ts))::VARCHAR FROM events",
@@ -179,6 +181,12 @@ def test_results_match_duckdb_in_the_same_zone(cursor, zone):
 def test_other_uses_of_instants_are_rejected(cursor):
     fetch(cursor, "SET TimeZone = 'Europe/Berlin'")
     assert [sql for sql in REFUSED if "session time zone" not in str(outcome(cursor, sql))] == []
+
+
+@pytest.mark.parametrize("call", ["max()", "arg_max()", "min() OVER ()"])
+def test_call_without_arguments_is_a_query_error(cursor, call):
+    fetch(cursor, "SET TimeZone = 'Europe/Berlin'")
+    assert "No function matches" in outcome(cursor, f"SELECT {call} FROM events")
 
 
 def test_compiled_statement_is_not_reused_for_another_unit(cursor):
