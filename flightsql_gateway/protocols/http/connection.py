@@ -1,8 +1,8 @@
 """One HTTP connection: uvicorn's protocol, with limits on what a client can make it buffer.
 
 uvicorn expects a reverse proxy to protect it. It has no timeout for a client that sends no request
-or reads no response, and no limit on the size of a header. A gateway can be exposed directly, so
-this module adds those limits.
+or reads no response, and no limit on pipelined requests. A gateway can be exposed directly, so this
+module adds those limits. It feeds the parser itself, so it also limits the size of the headers.
 """
 
 from __future__ import annotations

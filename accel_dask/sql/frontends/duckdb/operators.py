@@ -90,6 +90,7 @@ class OperatorParser(LookaheadParser):
 
     # `->` is always the JSON operator. sqlglot also lists the `=>` of named arguments here.
     LAMBDAS: ClassVar = {_T.FARROW: LookaheadParser.LAMBDAS[_T.FARROW]}
+    FUNCTIONS_WITH_ARROW_LAMBDAS = set[str]()  # noqa: RUF012
 
     RANGE_PARSERS: ClassVar = {
         token: rule
