@@ -14,8 +14,8 @@ from sqlglot.tokenizer_core import Token, TokenType
 _T = TokenType
 _NEVER_KEYWORDS: Final = frozenset([
     _T.ALTER, _T.DROP, _T.FORCE, _T.GEOMETRY, _T.GRANT, _T.INET, _T.INSTALL, _T.LOCK,
-    _T.NULLABLE, _T.OBJECT, _T.REF, _T.REVOKE, _T.RLIKE, _T.ROLLBACK, _T.STRAIGHT_JOIN,
-    _T.TINYTEXT, _T.UNCACHE, _T.UNKNOWN, _T.VARIANT, _T.VECTOR, _T.XOR,
+    _T.MATCH_RECOGNIZE, _T.NULLABLE, _T.OBJECT, _T.REF, _T.REVOKE, _T.RLIKE, _T.ROLLBACK,
+    _T.STRAIGHT_JOIN, _T.TINYTEXT, _T.UNCACHE, _T.UNKNOWN, _T.VARIANT, _T.VECTOR, _T.XOR,
 ])  # fmt: skip
 """The words that are keywords in sqlglot but are always treated as names here.
 
@@ -75,6 +75,8 @@ def mark_names(tokens: list[Token]) -> None:
     """Mark a token as an identifier if DuckDB reads it as a name. `tokens` is modified in place."""
     last = len(tokens) - 1
     for index, token in enumerate(tokens):
+        if token.token_type is _T.PARTITION_BY and token.text.isidentifier():
+            token.token_type = _T.IDENTIFIER  # sqlglot gives `partitioned_by` this type too.
         if token.token_type not in _RULES and token.text.lower() not in {"if", "groups"}:
             continue
         if _is_leading_frame_unit(tokens, index):

@@ -30,6 +30,11 @@ OFFSET: Final = "offset"
 """The `meta` key that stores the offset of a `?` parameter in the SQL text."""
 
 _DIALECT: Final = MySQL()
+_FOREIGN_KEYWORDS: Final = frozenset([
+    "ARRAY", "ASOF", "GLOB", "ILIKE", "ISNULL", "LIST", "MAP", "NOTNULL", "NULLABLE", "OBJECT",
+    "OVERLAPS", "PARTITIONED_BY", "RETURNING", "ROLLBACK", "STRUCT", "UNCACHE",
+])  # fmt: skip
+"""The keywords of sqlglot that are ordinary names in a MySQL query."""
 _MAX_RETREAT: Final = 50_000
 """The maximum number of tokens that the parser can backtrack over. This bounds parsing time."""
 _PIECES: Final = re.compile(
@@ -41,6 +46,14 @@ _PIECES: Final = re.compile(
 _OWN_SYNTAX: Final = (
     "CAST", "CONVERT", "EXTRACT", "GROUP_CONCAT", "POSITION", "SUBSTR", "SUBSTRING", "TRIM",
 )  # fmt: skip
+
+
+class _Tokenizer(MySQL.Tokenizer):
+    KEYWORDS: ClassVar = {
+        word: kind
+        for word, kind in MySQL.Tokenizer.KEYWORDS.items()
+        if word not in _FOREIGN_KEYWORDS
+    }
 
 
 class _Parser(MySQLParser):
@@ -55,8 +68,10 @@ class _Parser(MySQLParser):
         TokenType.PLACEHOLDER: lambda self: self._mark(),
         TokenType.PARAMETER: MySQLParser.PLACEHOLDER_PARSERS[TokenType.PARAMETER],
     }
-    # allows `charset` as a name
+    # These allow `charset` and `offset` as names.
     ID_VAR_TOKENS: ClassVar = {*MySQLParser.ID_VAR_TOKENS, TokenType.CHARACTER_SET}
+    ALIAS_TOKENS: ClassVar = {*MySQLParser.ALIAS_TOKENS, TokenType.CHARACTER_SET}
+    QUERY_MODIFIER_TOKENS: ClassVar = MySQLParser.QUERY_MODIFIER_TOKENS - {TokenType.OFFSET}
     ODBC_DATETIME_LITERALS: ClassVar = {"d": exp.Date, "t": exp.Time, "ts": exp.Timestamp}
     _retreated = 0
 
@@ -128,7 +143,7 @@ def parse(statement: str, into: type[exp.Expr] | None = None) -> exp.Expr:
     """
     parser = _Parser(dialect=_DIALECT)
     try:
-        tokens = _DIALECT.tokenize(statement)
+        tokens = _Tokenizer(_DIALECT).tokenize(statement)
         (tree,) = (
             parser.parse_into(into, tokens, statement) if into else parser.parse(tokens, statement)
         )

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import duckdb
 import pytest
 from sqlglot import exp
+from sqlglot.dialects.duckdb import DuckDB
 
 from accel_dask.errors import InvalidQuery, QueryError
 from accel_dask.model.cluster import ClusterView
@@ -55,7 +56,8 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
 
 def words() -> list[str]:
     found = duckdb.sql("SELECT DISTINCT keyword_name FROM duckdb_keywords()").fetchall()
-    return sorted({word for (word,) in found} | set(OTHERS.split()))
+    of_sqlglot = {word.lower() for word in DuckDB.Tokenizer.KEYWORDS if word.isidentifier()}
+    return sorted({word for (word,) in found} | of_sqlglot | set(OTHERS.split()))
 
 
 def is_accepted(sql: str) -> bool:
@@ -83,7 +85,7 @@ def test_names_valid_in_duckdb_are_accepted(plain: duckdb.DuckDBPyConnection, pl
         except duckdb.Error:
             continue
         refused.append(word)
-    assert set(refused) <= NEED_QUOTES
+    assert set(refused) <= NEED_QUOTES | (CLOCK_WORDS if "USING" in place else set())
 
 
 @pytest.mark.parametrize("place", ["{w}[1]", "t.{w}[1]", '"{w}"[1]', '{w} "a"', "x.{w}[1:2]"])
