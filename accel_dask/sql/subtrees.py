@@ -31,6 +31,8 @@ class Subtree(Composed):
     @classmethod
     def at(cls, parsed: ParsedQuery, node: exp.Expr) -> Subtree:
         """Return one node that has a span. Unlike `excerpt`, this visits none of its ancestors."""
+        while not node.meta_get(SPAN):
+            node = node.this  # sqlglot adds parentheses that are not in the text.
         start, end = node.meta[SPAN]
         return cls._new(parsed.text[start:end], (parsed, node, start))
 

@@ -33,6 +33,7 @@ from accel_dask.sql.nodes import (
     unparenthesized,
 )
 from accel_dask.sql.printers.duckdb import SplicedText
+from accel_dask.sql.subtrees import Subtree
 from accel_dask.sql.templates import SqlTemplate, marker
 from accel_dask.sql.tree import Edit, ParsedQuery, Values, span_of
 from accel_dask.sql.types import BOOLEAN, DATE, TIMESTAMP, TIMESTAMPTZ
@@ -85,8 +86,7 @@ class OptionalFilters(NamedTuple):
 
     def composed(self, parsed: ParsedQuery, values: Values) -> str:
         """Return the result of `fill` with its parts. `parsed` is the tree with these `values`."""
-        text = SplicedText(parsed)
-        filters = _filters(parsed, self.accepted, lambda span: lambda _: text.cut(*span))
+        filters = _filters(parsed, self.accepted, lambda node: lambda _: Subtree.at(parsed, node))
         found = ((node, part.simpler(values)) for node, part in filters)
         edits = [_edit(node, _enclosed(new)) for node, new in found if new is not None]
         return SplicedText(parsed, edits).all()
@@ -98,11 +98,11 @@ def has_optional_filters(parsed: ParsedQuery) -> bool:
 
 def optional_filters(names: Names, literals: int) -> OptionalFilters | None:
     """Compile a result of `parameterized` for a statement with this number of `literals`."""
-    parsed, text = names.parsed, SplicedText(names.parsed)
+    parsed = names.parsed
     if not has_optional_filters(parsed):
         return None
     accepted = [_is_accepted(one, names) for one in _candidates(parsed)]
-    found = [*_filters(parsed, accepted, lambda span: SqlTemplate.parse(text.cut(*span)).fill)]
+    found = [*_filters(parsed, accepted, lambda x: SqlTemplate.parse(Subtree.at(parsed, x)).fill)]
     edits = [_edit(node, marker(number)) for number, (node, _) in enumerate(found, literals)]
     sql = SqlTemplate.parse(SplicedText(parsed, edits).all())
     return OptionalFilters(sql, [part for _, part in found], accepted) if found else None
@@ -126,7 +126,7 @@ def _is_accepted(node: exp.Expr, names: Names) -> bool:
 def _filters(
     parsed: ParsedQuery,
     accepted: Sequence[bool] | None,
-    writer: Callable[[tuple[int, int]], _Write],
+    writer: Callable[[exp.Expr], _Write],
 ) -> Iterator[tuple[exp.Expr, _Part]]:
     """Yield each conjunct of a WHERE clause that has a switch, but is not constant."""
     pairs = zip(_candidates(parsed), accepted, strict=True) if accepted is not None else ()
@@ -141,11 +141,11 @@ def _filters(
             resolve = None if _is_switch(node) else _Compiler(writer, rejected).resolver(node)
             span = span_of(whole := outermost(node, exp.Paren))
             if resolve and span and not any(_has_effect(one, rejected) for one in node.walk()):
-                yield whole, _Part(resolve, writer(span))
+                yield whole, _Part(resolve, writer(whole))
 
 
 class _Compiler(NamedTuple):
-    writer: Callable[[tuple[int, int]], _Write]
+    writer: Callable[[exp.Expr], _Write]
     rejected: Container[int]
     depth: int = 0
     is_negated: bool = False
@@ -181,7 +181,7 @@ class _Compiler(NamedTuple):
         return [_Part(x, self._operand(one)) for x, one in zip(resolvers, nodes, strict=True)]
 
     def _operand(self, node: exp.Expr) -> _Write:
-        write = self.writer(_span(node))
+        write = self.writer(node)
         is_operand = isinstance(node.parent, exp.Connector)
         return write if is_operand else lambda values: _enclosed(write(values))
 
@@ -199,7 +199,7 @@ class _Compiler(NamedTuple):
         has_string = any(unparenthesized(end).is_string for end in ends.values())
         if has_string or not any(given.values()) or not all(map(span_of, limits)):
             return None
-        operand, *writers = (self.writer(_span(one)) for one in limits)
+        operand, *writers = map(self.writer, limits)
         tests = [one and exp.Is(this=one.copy(), expression=exp.Null()) for one in given.values()]
         parts = [_Part(_switch(x or exp.false()), w) for x, w in zip(tests, writers, strict=True)]
         return partial(_compared, operand, dict(zip(ends, parts, strict=True)))
@@ -298,10 +298,6 @@ def _enclosed(condition: bool | str) -> str:
     return Sql("({})", condition if isinstance(condition, str) else str(condition).lower())
 
 
-def _span(node: exp.Expr) -> tuple[int, int]:
-    return span_of(node) or (0, 0)
-
-
 def _edit(node: exp.Expr, sql: str) -> Edit:
-    start, end = _span(node)
+    start, end = span_of(node) or (0, 0)
     return Edit(start=start, end=end, replacement=sql)
