@@ -169,27 +169,45 @@ def test_exceeding_memory_budget_affects_no_other_tenant(
     assert executor_of(cluster, "calm").pid == calm.pid
 
 
-def test_tile_that_exhausts_memory_fails_alone(cluster: LocalAccelCluster, tmp_path: Path) -> None:
-    lakehouse, token = Lakehouse(tmp_path), cluster.create_tenant("pages", QUOTA)
-    rows, total, _, _ = lakehouse.write(TABLE, 1, 600_000)
-    cluster.create_dataset(lakehouse.dataset("pages", TABLE))
-    cluster.publish("pages", TABLE)
+@pytest.mark.parametrize(
+    ("large", "is_shared"),
+    [
+        ("length(string_agg({long})) AS n {source}", False),
+        ("length(max({long})) AS n {source} GROUP BY value ORDER BY n LIMIT 1", True),
+    ],
+    ids=["own scan", "shared scan"],
+)
+def test_tile_that_exhausts_memory_fails_alone(
+    cluster: LocalAccelCluster, tmp_path: Path, large: str, is_shared: bool
+) -> None:
+    tenant = "sharing" if is_shared else "pages"
+    lakehouse, token = Lakehouse(tmp_path), cluster.create_tenant(tenant, QUOTA)
+    rows, total, _, _ = lakehouse.write(TABLE, 1, 10_000)
+    cluster.create_dataset(lakehouse.dataset(tenant, TABLE))
+    cluster.publish(tenant, TABLE)
     cluster.wait_routed()
+    long = f"replace(rpad(value::VARCHAR, 1000, 'x'), 'x', '{'x' * 30}')"
     tiles = {
-        "large": "length(string_agg(rpad(value::VARCHAR, 1000, 'x')))",
-        "rows": "count(*)",
-        "total": "sum(value)",
-        "version": "max(version)",
+        "rows": "count(*) AS n {source}",
+        "total": "sum(value) AS n {source}",
+        "large": large,
+        "version": "max(version) AS n {source}",
     }
-    with connect(cluster.gateway_urls[0], user="pages", token=token) as session:
+    with connect(cluster.gateway_urls[0], user=tenant, token=token) as session:
 
-        def show(end: int) -> dict[str, BatchResult]:
-            rest = f"AS n FROM {TABLE} WHERE value < {end}"
-            return dict(session.batch({name: f"SELECT {x} {rest}" for name, x in tiles.items()}))
+        def show(end: int) -> tuple[dict[str, BatchResult], set[str]]:
+            """Return the results of the page, and the tiles that a shared scan computed."""
+            parts = {"long": long, "source": f"FROM {TABLE} WHERE value < {end}"}
+            page = {name: f"SELECT {sql.format(**parts)}" for name, sql in tiles.items()}
+            results = dict(session.batch(page))
+            shared = {one["query_id"] for one in session.receipts(len(page)) if one["shared_by"]}
+            return results, {x for x in page if results[x].provenance.query_id in shared}
 
-        for end in (10, 11):  # The gateway learns the page.
-            assert not any(one.error for one in show(end).values())
-        results = show(20_000)
+        # The gateway learns the page. A pause of the machine can split it, so this is repeated.
+        expected = {"total", "version", *["large"] * is_shared}
+        assert any(show(end)[1] == expected for end in range(10, 20))
+        results, shared = show(20_000)
+    assert not (is_shared and shared), "the shared scan did not fail"
     assert isinstance(results.pop("large").error, MemoryLimit)
     found = {name: one.to_arrow()["n"][0].as_py() for name, one in results.items()}
     assert found == {"rows": rows, "total": total, "version": 1}
