@@ -304,7 +304,7 @@ class _Printer:
         return f"{shown or _SHOWN.get(name) or _quoted_if_needed(name)}({inside})"
 
     def _window(self, node: exp.Window) -> str:
-        """Print a call with a window that has no name, and no frame other than ROWS."""
+        """Print a call with a window that has neither a name nor EXCLUDE."""
         _require(has_only(node, "this", "partition_by", "order", "spec", "over"))
         call = node.this.this if type(node.this) is exp.Filter else node.this
         _require(function := called(call))
@@ -312,10 +312,18 @@ class _Printer:
         keys = self._listed(node.args.get("partition_by"))
         clauses = [keys and f"PARTITION BY {keys}", self._listed(node.args.get("order"))]
         if frame := node.args.get("spec"):
-            _require(frame.text("kind").upper() == "ROWS" and not frame.args.get("exclude"))
-            clauses += "ROWS BETWEEN", self._bound(frame, "start"), "AND", self._bound(frame, "end")
+            _require(not frame.args.get("exclude"))
+            clauses.append(self._frame(frame))
         condition = "" if call is node.this else f" FILTER ({self.name(node.this.expression)})"
         return f"{self._call(call, function)}{condition} OVER ({' '.join(filter(None, clauses))})"
+
+    def _frame(self, frame: exp.WindowSpec) -> str:
+        unit = frame.text("kind").upper()
+        start, end = self._bound(frame, "start"), self._bound(frame, "end")
+        if (start, end) == ("UNBOUNDED PRECEDING", "UNBOUNDED FOLLOWING"):
+            unit = "ROWS"
+        is_default = (unit, start, end) == ("RANGE", "UNBOUNDED PRECEDING", "CURRENT ROW")
+        return "" if is_default else f"{unit} BETWEEN {start} AND {end}"
 
     def _bound(self, frame: exp.WindowSpec, key: str) -> str:
         value = frame.args.get(key, "CURRENT ROW")

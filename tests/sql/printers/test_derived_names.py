@@ -212,6 +212,17 @@ def test_derived_name_matches_duckdb(engine: duckdb.DuckDBPyConnection, text: st
         "avg(sum(x)) over (order by t rows between 6 preceding and current row)",
         "sum(x) over (rows between unbounded preceding and unbounded following)",
         "first(x order by t) over (partition by day)",
+        "sum(x) over (order by x range 1 preceding)",
+        "sum(x) over (order by x range unbounded preceding)",
+        "sum(x) over (range between unbounded preceding and current row)",
+        "sum(x) over (order by x range between unbounded preceding and unbounded following)",
+        "sum(x) over (order by x range between current row and unbounded following)",
+        "sum(x) over (order by t range between interval 6 day preceding and current row)",
+        "sum(x) over (order by t range between interval '1 day' preceding and current row)",
+        "sum(x) over (order by x groups between 1 preceding and 2 following)",
+        "sum(x) over (order by x groups unbounded preceding)",
+        "sum(x) over (order by x groups between unbounded preceding and unbounded following)",
+        "sum(x) over (order by x groups current row)",
     ],
 )
 def test_derived_name_of_a_window_call_matches_duckdb(
@@ -223,7 +234,6 @@ def test_derived_name_of_a_window_call_matches_duckdb(
 @pytest.mark.parametrize(
     "text",
     [
-        "sum(x) over (order by x range 1 preceding)",
         "sum(x) over (order by x rows 1 preceding exclude ties)",
         "mode() within group (order by x)",
         "t + interval '1' day to hour",
