@@ -156,7 +156,7 @@ def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> b
         if not any(first <= span[0] < last for first, last in replaced):
             return True
     # A column takes precedence over a keyword such as `current_date`.
-    words = parsed.omitted.words | CLOCK_WORDS.intersection(parsed.calls)
+    words = parsed.omitted.operands | CLOCK_WORDS.intersection(parsed.calls)
     return not words.isdisjoint([alias, *table.changed_names])
 
 

@@ -261,7 +261,7 @@ def joined_list(select: exp.Select, node: exp.Expr, names: Names) -> list[Edit]:
     require(not opaque_part(select) and not is_part_of_name(select))
     require(all(id(key) in names.bindings.item_names for key in outer_sort_keys(select)))
     require(not any(join.args.get("method") for join in clauses_of(select, "joins")))
-    require(parsed.omitted.words.isdisjoint([name, source.name, "*"]))
+    require(parsed.omitted.operands.isdisjoint([name, source.name, "*"]))
     edits = [*column_edits(select, node, {name: f"{_LIST}.{_LIST}"}, {name}, names)]
     end = required_span(node)[1]
     join = Sql(" CROSS JOIN unnest({0}) AS {1}({1})", identifier(item.alias), _LIST)

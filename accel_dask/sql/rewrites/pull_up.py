@@ -311,8 +311,7 @@ def _edits(
     changed |= set() if source.name else {folded(alias)}
     for word in filter(names.parsed.mentions, CLOCK_WORDS | SESSION_WORDS):
         require(word not in changed and not SelectScope(select, names).may_have(word))
-    omitted = names.parsed.omitted.words if names.has_definitions else names.parsed.omitted.operands
-    require(omitted.isdisjoint([*changed, folded(alias), "*"]))
+    require(names.parsed.omitted.operands.isdisjoint([*changed, folded(alias), "*"]))
 
     edits = list(column_edits(select, node, values, changed, names))
     # Many references to a long expression could fill the memory before the gate rejects them.

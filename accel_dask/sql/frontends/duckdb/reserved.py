@@ -17,7 +17,7 @@ _ALSO_NO_NAMES: Final = """
     is isnull join left like natural notnull outer overlaps positional right semi similar
     tablesample unpack verbose
 """
-_NO_NAMES: Final = (RESERVED - {"interval"}) | frozenset(_ALSO_NO_NAMES.split())
+NO_NAMES: Final = (RESERVED - {"interval"}) | frozenset(_ALSO_NO_NAMES.split())
 """Words that cannot name columns and tables."""
 _NO_BARE_ALIASES: Final = """
     centuries century day days decade decades escape exclude export_state filter hour hours ignore
@@ -25,7 +25,7 @@ _NO_BARE_ALIASES: Final = """
     months over precision quarter quarters rename replace respect second seconds varying week weeks
     within without year years
 """
-_NEED_AS: Final = _NO_NAMES | frozenset(_NO_BARE_ALIASES.split())
+_NEED_AS: Final = NO_NAMES | frozenset(_NO_BARE_ALIASES.split())
 """Words that can be a column alias only after AS."""
 _NAMED: Final = (exp.Alias, exp.Column, exp.Join, exp.Table, exp.TableAlias)
 
@@ -51,7 +51,7 @@ def check_names(names: Sequence[exp.Identifier], lexemes: Sequence[Lexeme]) -> N
             continue
         if is_alias and before[start] == "as":
             continue
-        if is_alias or word.lower() in _NO_NAMES:
+        if is_alias or word.lower() in NO_NAMES:
             written = f"AS {word}" if is_alias else f'it as "{word}"'
             raise InvalidQuery(
                 f"Syntax error at line {name.meta['line']}, column "

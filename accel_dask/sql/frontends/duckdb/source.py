@@ -6,7 +6,7 @@ This is the only module that runs the parser for DuckDB's SQL.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
@@ -19,9 +19,8 @@ from accel_dask.sql.compose import Sql, string
 from accel_dask.sql.frontends.duckdb.checks import nodes_of, parse_statement
 from accel_dask.sql.frontends.duckdb.lexemes import check_calls, render, tokenize
 from accel_dask.sql.frontends.duckdb.plain_tokens import LexemeKind
-from accel_dask.sql.frontends.duckdb.reserved import check_names, may_be_reserved
+from accel_dask.sql.frontends.duckdb.reserved import NO_NAMES, check_names, may_be_reserved
 from accel_dask.sql.functions.table import CLOCK_WORDS, IMPLIED_WORDS, SIZED
-from accel_dask.sql.lexer.keywords import RESERVED
 from accel_dask.sql.tree import (
     CATALOG,
     LEAVES,
@@ -37,7 +36,17 @@ SESSION_CALLS: Final = frozenset(
     ["current_catalog", "current_database", "current_schema", "current_user", "session_user"]
 )
 _MAX_DIGITS: Final = 20
-_BEFORE_TYPE: Final = frozenset(["as", "::", "collate"])
+_NEVER_BEFORE_COLUMN: Final = frozenset(
+    ["::", "as", "at", "collate", "current", "double", "nulls", "time", "with", "without"]
+)
+"""A word after one of these is a keyword, a type or an alias, as in `NULLS FIRST`."""
+_NEVER_AFTER_COLUMN: Final = frozenset(["by", "with", "without"])
+_FRAME_UNITS: Final = frozenset(["range", "rows"])
+_BOUND: Final = r"(?:(?:[0-9]+|unbounded) (?:preceding|following)|current row)\b"
+_FRAME: Final = re.compile(f"{_BOUND}|between {_BOUND}(?: and {_BOUND})?")
+"""The lexemes after ROWS or RANGE that can only be a window frame."""
+_OPERAND_START: Final = re.compile(r"[(?$'0-9]")
+"""A word before such a token is a keyword, a type or a function, as in `DATE '2026-01-01'`."""
 _OPERAND_END: Final = re.compile(r"[)?'0-9]")
 """Matches the first character of a token that ends an operand.
 
@@ -160,42 +169,22 @@ class Source(Tokens):
 
     def _omitted(self, expansions: int) -> Omitted:
         known = {name.meta.get("start") for name in self._names}
-        tokens = ["", "", *[token.text.lower() for token in self._tokens], ""]
         calls = {
             node.meta_get(SPAN, (-1,))[0]: name for node in self.nodes if (name := called(node))
         }
-        words = {
-            lexeme.word
-            for lexeme, start, end in zip(self.lexemes, self.starts, self.ends, strict=True)
-            if lexeme.word
-            and lexeme.start not in known
-            and not (calls.get(start) == lexeme.word and self._is_call(lexeme.word, end))
-        }
         operands = {IMPLIED_WORDS[name] for name in calls.values() if name in IMPLIED_WORDS}
-        words |= operands
-        for at, token in enumerate(self._tokens):
-            lexeme = self.lexemes[self._at[token.start]]
-            if not lexeme.word or token.start in known:
+        words, texts = {*operands}, ["", "", *[one.text.lower() for one in self.lexemes], ""]
+        has_distinct_on, frame_end = ("distinct", "on") in pairwise(texts), 0
+        for at, lexeme in enumerate(self.lexemes):
+            if not (word := lexeme.word) or lexeme.start in known:
                 continue
-            after = self.text[self._spans[at][1] : self._spans[at][1] + 2].lstrip()[:1]
-            if after == "(":
-                expansions -= lexeme.word == "columns"
-                continue
-            before = self.text[slice(*self._spans[at - 1])].lower() if at else ""
-            is_keyword = (
-                lexeme.text.lower() in RESERVED
-                or lexeme.end != token.end + 1
-                or after == "'"
-                or before in _BEFORE_TYPE
-                or (tokens[at], before, tokens[at + 3]) == ("extract", "(", "from")
-                # Only DISTINCT ON (...) lets an operand follow a parenthesis.
-                or (
-                    _OPERAND_END.match(before)
-                    and not (before == ")" and ("distinct", "on") in pairwise(tokens))
-                )
-            )
-            if not is_keyword:
-                operands.add(lexeme.text.lower() if lexeme.text[0] == '"' else lexeme.word)
+            if calls.get(self.starts[at]) != word or not self._is_call(word, self.ends[at]):
+                words.add(word)
+            expansions -= (word, texts[at + 3]) == ("columns", "(")
+            if word in _FRAME_UNITS and (frame := _FRAME.match(" ".join(texts[at + 3 : at + 9]))):
+                frame_end = at + 1 + len(frame[0].split())
+            if at >= frame_end and _may_be_column(texts[at : at + 4], has_distinct_on):
+                operands.update([word, texts[at + 2]])  # In quotes, a keyword is certainly a name.
         return Omitted(frozenset(words), frozenset(operands | ({"*"} if expansions < 0 else set())))
 
     def _is_call(self, word: str, end: int) -> bool:
@@ -222,3 +211,18 @@ class Source(Tokens):
                 "quotes or in double quotes."
             )
         return index
+
+
+def _may_be_column(lexemes: Sequence[str], has_distinct_on: bool) -> bool:
+    """Return whether DuckDB could read the third of four lowercase `lexemes` as a column."""
+    first, before, word, after = lexemes
+    if before == ")" and has_distinct_on:  # Nothing else lets an operand follow a parenthesis.
+        before = ","
+    return not (
+        (word in NO_NAMES and before != ".")
+        or before in _NEVER_BEFORE_COLUMN
+        or after in _NEVER_AFTER_COLUMN
+        or _OPERAND_END.match(before)
+        or _OPERAND_START.match(after)
+        or (first, before, after) == ("extract", "(", "from")
+    )

@@ -66,7 +66,7 @@ _RULES: Final[dict[TokenType, _Rule]] = {
     _T.RANGE: lambda before, after: before in _BEFORE_OPERANDS or after not in _BEGIN_FRAMES,
     _T.ENUM: lambda before, after: before not in _BEFORE_TYPES or after is not _T.L_PAREN,
     _T.INSERT: lambda before, after: after is not _T.INTO,  # noqa: ARG005
-    _T.INTERVAL: lambda before, after: after in _OPERATORS,  # noqa: ARG005
+    _T.INTERVAL: lambda before, after: after in {*_OPERATORS, _T.NOT},  # noqa: ARG005
     _T.MAP: lambda before, after: after not in {_T.L_PAREN, _T.L_BRACE},  # noqa: ARG005
 }
 

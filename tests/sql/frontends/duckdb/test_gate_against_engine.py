@@ -33,6 +33,7 @@ from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import SERIES
 from accel_dask.sql.functions.table import FUNCTIONS, IMPLIED_WORDS, SIZED
 from accel_dask.sql.lexer.keywords import (
+    KEYWORDS,
     KEYWORDS_BEFORE_PARENTHESIS,
     TYPES_WITH_ARGUMENTS,
 )
@@ -290,12 +291,12 @@ def unseen_reads(sql: str) -> list[str]:
         return []
     harmless = (exp.Alias, exp.Table, exp.TableAlias)
     names = [x for x in parsed.find_all(exp.Identifier) if not isinstance(x.parent, harmless)]
-    seen = {*(one.name.lower() for one in names if not names_function(one)), *parsed.omitted.words}
+    seen = {one.name.lower() for one in names if not names_function(one)} | parsed.omitted.operands
     stars = [
         x for x in parsed.find_all(exp.Star, exp.Columns) if not isinstance(x.parent, exp.Count)
     ]
     seen.update(["*"] if stars or parsed.find_all(exp.Pivot, exp.Summarize) else [])
-    return sorted({"hidden", "*"}.intersection(_reads(engine)) - seen)
+    return sorted({"hidden", "*", *KEYWORDS}.intersection(_reads(engine)) - seen)
 
 
 def _reads(node: Any) -> Iterator[str]:
@@ -345,6 +346,24 @@ def variations(sql: str) -> Iterator[str]:
 def test_syntax_tree_shows_every_column_that_duckdb_reads(sql: str) -> None:
     assert parse(sql, CONTEXT.tenant, CONTEXT.quota)
     assert [one for one in variations(sql) if unseen_reads(one)] == []
+
+
+@pytest.mark.parametrize(
+    "argument",
+    [
+        "{}", "x + {} - 1", "t.{}", "{} hidden", "x {} hidden", "(x) {} hidden", "x {} {}",
+        "extract({} FROM x)", "(SELECT {} hidden)", "(SELECT {} {})", "(SELECT hidden {})",
+        "(SELECT DISTINCT ON (x) {})", "(SELECT x {} BY hidden)", "(SELECT hidden {} x)",
+        "(SELECT {} without)", "x AT TIME ZONE {}",
+        "sum(x) OVER (ORDER BY x {} hidden PRECEDING)", "(SELECT {} AND current row)",
+        "sum(x) OVER (ORDER BY x ROWS BETWEEN 1 PRECEDING AND {} FOLLOWING)",
+    ],
+)  # fmt: skip
+def test_keyword_in_a_dropped_argument_counts_as_a_column(argument: str) -> None:
+    """sqlglot drops the second argument of `last_day`."""
+    template = f"SELECT last_day(x, {argument}) FROM flights"
+    statements = [template.replace("{}", word) for word in sorted(KEYWORDS)]
+    assert [sql for sql in statements if unseen_reads(sql)] == []
 
 
 def test_implied_words_are_all_names_that_macros_take_from_their_callers() -> None:

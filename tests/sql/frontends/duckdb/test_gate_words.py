@@ -31,6 +31,7 @@ SELECT {w} < 3, {w} <= 3, {w} = 3, {w} <> 3, {w} > 3, 3 < {w} FROM t
 SELECT {w} + 1, {w} - 1, {w} * 2, {w} / 2, {w} % 2, -{w}, ({w}) FROM t
 SELECT {w} IS NULL, {w} IN (1), {w}::VARCHAR, CAST({w} AS VARCHAR), {w} || 'a' FROM t
 SELECT x FROM t WHERE {w} < 3 AND {w} BETWEEN 1 AND 9 ORDER BY {w}, x
+SELECT {w} NOT IN (1), {w} NOT BETWEEN 1 AND 2 FROM t
 SELECT sum({w}), count(DISTINCT {w}), coalesce({w}, 1) FROM t GROUP BY {w}, x
 SELECT t.{w}, t.{w} < 3, s.{w} FROM t
 SELECT x AS {w} FROM t
