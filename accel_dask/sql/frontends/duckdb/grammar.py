@@ -30,7 +30,9 @@ _UNIT_POSITIONS: Final = {
 For `time_bucket`, this argument is really the origin of the buckets.
 """
 _AS_WRITTEN: Final = {
-    kind.sql_name(): kind.from_arg_list for kind in (exp.AnyValue, exp.Lower, exp.Upper)
+    name: kind.from_arg_list
+    for kind in (exp.AnyValue, exp.CountIf, exp.Lower, exp.Upper)
+    for name in kind.sql_names()
 }
 """Builders for the calls that sqlglot would change. It makes one node of `upper(hex(x))`."""
 _TAKE_A_QUERY: Final = frozenset([TokenType.ARRAY, TokenType.EXISTS])
