@@ -12,8 +12,8 @@ from accel_dask.model.access.roles import Grant, Role, TenantAccess
 from accel_dask.model.principal import Principal
 
 WORDS = """
-at current date day first group interval is_current_date last left order range row rows time
-timestamp year zone
+at current current_date_key date day first group interval is_current_date last left order range row
+rows time timestamp year zone
 """
 USERS = {
     "none": ADMIN,

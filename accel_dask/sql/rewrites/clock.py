@@ -15,7 +15,6 @@ its ranges only if it is within the limits of the gate both with and without the
 from __future__ import annotations
 
 import datetime as dt
-import re
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from functools import partial
 from typing import Final, NamedTuple
@@ -178,8 +177,9 @@ def _has_clock_name(parsed: ParsedQuery) -> bool:
 
 def may_be_column(words: Set[str], columns: Iterable[Column]) -> bool:
     """Return whether one of `words`, such as `current_date`, might name a column or a field."""
-    names = folded(" ".join([f"{column.name} {column.type}" for column in columns]))
-    return any(word in names and re.search(rf"\b{word}\b", names) for word in words)
+    names = folded("".join([f" {column.name} {column.type} " for column in columns]))
+    # In a type, the name of a field can have quotes, or follow a parenthesis.
+    return not words.isdisjoint(names.replace('"', " ").replace("(", " ").split())
 
 
 def clock_template(
