@@ -12,8 +12,8 @@ from accel_dask.model.access.roles import Grant, Role, TenantAccess
 from accel_dask.model.principal import Principal
 
 WORDS = """
-at current current_date_key date day first group interval is_current_date last left order range row
-rows time timestamp year zone
+at current current_date_key date day first group grouping interval is_current_date last left order
+range row rows time timestamp year zone
 """
 USERS = {
     "none": ADMIN,
@@ -54,6 +54,7 @@ def gateway() -> Iterator[PlanningGateway]:
         ("duckdb", RUNNING.format("ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW")),
         ("duckdb", RUNNING.format("RANGE UNBOUNDED PRECEDING")),
         ("duckdb", f"SELECT date, sum(price) FROM (SELECT sold AS date, price {APRIL}) GROUP BY 1"),
+        ("duckdb", f"SELECT region, sum(price) {APRIL} GROUP BY GROUPING SETS ((region), ())"),
         ("postgres", RUNNING.format("ROWS BETWEEN 6 PRECEDING AND CURRENT ROW")),
         ("postgres", f"SELECT region, sum(price) {APRIL} GROUP BY 1 ORDER BY 2 DESC"),
         ("mysql", f"SELECT region, sum(price) {APRIL} GROUP BY 1 ORDER BY 2 DESC, 1"),

@@ -40,7 +40,8 @@ _DIALECT = DuckDB()
 
 _SPELLINGS: Final = (
     (LexemeKind.WORD, re.compile(r"[^\W\d][\w$]*")),
-    (LexemeKind.NUMBER, re.compile(r"\d+(?:_\d+)*(?:\.(?:\d+(?:_\d+)*)?)?(?:[eE][+-]?\d+)?")),
+    # For DuckDB, the digits of other scripts are letters.
+    (LexemeKind.NUMBER, re.compile(r"(?a:\d+(?:_\d+)*(?:\.(?:\d+(?:_\d+)*)?)?(?:[eE][+-]?\d+)?)")),
     (LexemeKind.QUOTED, re.compile(f'(?!""(?!")){QUOTED_NAME}')),
     (LexemeKind.TEXT, re.compile(STRING)),
     (

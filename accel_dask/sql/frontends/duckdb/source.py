@@ -36,15 +36,17 @@ SESSION_CALLS: Final = frozenset(
     ["current_catalog", "current_database", "current_schema", "current_user", "session_user"]
 )
 _MAX_DIGITS: Final = 20
-_NEVER_BEFORE_COLUMN: Final = frozenset(
-    ["::", "as", "at", "collate", "current", "double", "nulls", "time", "with", "without"]
-)
+_NEVER_BEFORE_COLUMN: Final = frozenset([
+    "::", "as", "at", "char", "character", "collate", "current", "double", "nulls", "time", "with",
+    "without",
+])  # fmt: skip
 """A word after one of these is a keyword, a type or an alias, as in `NULLS FIRST`."""
 _NEVER_AFTER_COLUMN: Final = frozenset(["by", "with", "without"])
-_FRAME_UNITS: Final = frozenset(["range", "rows"])
 _BOUND: Final = r"(?:(?:[0-9]+|unbounded) (?:preceding|following)|current row)\b"
-_FRAME: Final = re.compile(f"{_BOUND}|between {_BOUND}(?: and {_BOUND})?")
-"""The lexemes after ROWS or RANGE that can only be a window frame."""
+_PHRASE: Final = re.compile(
+    rf"(?:range|rows) (?:{_BOUND}|between {_BOUND}(?: and {_BOUND})?)|grouping sets \("
+)
+"""Up to seven lexemes that can only be syntax, although some of them could be columns alone."""
 _OPERAND_START: Final = re.compile(r"[(?$'0-9]")
 """A word before such a token is a keyword, a type or a function, as in `DATE '2026-01-01'`."""
 _OPERAND_END: Final = re.compile(r"[)?'0-9]")
@@ -174,16 +176,16 @@ class Source(Tokens):
         }
         operands = {IMPLIED_WORDS[name] for name in calls.values() if name in IMPLIED_WORDS}
         words, texts = {*operands}, ["", "", *[one.text.lower() for one in self.lexemes], ""]
-        has_distinct_on, frame_end = ("distinct", "on") in pairwise(texts), 0
+        has_distinct_on, phrase_end = ("distinct", "on") in pairwise(texts), 0
         for at, lexeme in enumerate(self.lexemes):
             if not (word := lexeme.word) or lexeme.start in known:
                 continue
             if calls.get(self.starts[at]) != word or not self._is_call(word, self.ends[at]):
                 words.add(word)
             expansions -= (word, texts[at + 3]) == ("columns", "(")
-            if word in _FRAME_UNITS and (frame := _FRAME.match(" ".join(texts[at + 3 : at + 9]))):
-                frame_end = at + 1 + len(frame[0].split())
-            if at >= frame_end and _may_be_column(texts[at : at + 4], has_distinct_on):
+            if phrase := _PHRASE.match(" ".join(texts[at + 2 : at + 9])):
+                phrase_end = at + len(phrase[0].split())
+            if at >= phrase_end and _may_be_column(texts[at : at + 4], has_distinct_on):
                 operands.update([word, texts[at + 2]])  # In quotes, a keyword is certainly a name.
         return Omitted(frozenset(words), frozenset(operands | ({"*"} if expansions < 0 else set())))
 

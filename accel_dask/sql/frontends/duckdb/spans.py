@@ -162,10 +162,12 @@ class SpanParser(OperatorParser):
     def _check_arguments(self, call: exp.Expr) -> None:
         """Reject the surplus arguments that sqlglot has dropped from a call in `_OWN_RULES`."""
         parts = call.walk(prune=lambda one: one is not call and one.meta_get(SPAN) is not None)
-        ends = [span[1] for one in parts if one is not call and (span := one.meta_get(SPAN))]
-        following = bisect_left(self.spans, (max(ends),)) if ends else self._index
-        if following < self._index - 2 and self._tokens[following].token_type is TokenType.COMMA:
-            self.raise_error(f"{called(call)} has too many arguments", self._tokens[following])
+        ends = dict(span for one in parts if one is not call and (span := one.meta_get(SPAN)))
+        for end in ends.values():
+            at = bisect_left(self.spans, (end,))
+            is_comma = at < self._index - 2 and self._tokens[at].token_type is TokenType.COMMA
+            if is_comma and self.spans[at + 1][0] not in ends:
+                self.raise_error(f"{called(call)} has too many arguments", self._tokens[at])
 
     def _parse_window(self, this: exp.Expr | None, alias: bool = False) -> exp.Expr | None:
         # `_parse_function` parses FILTER and OVER after it has recorded the span of the call.

@@ -31,6 +31,7 @@ from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql.frontends.duckdb.parse import parse
 from accel_dask.sql.frontends.duckdb.sized_calls import SERIES
+from accel_dask.sql.frontends.duckdb.source import Source
 from accel_dask.sql.functions.table import FUNCTIONS, IMPLIED_WORDS, SIZED
 from accel_dask.sql.lexer.keywords import (
     KEYWORDS,
@@ -353,17 +354,28 @@ def test_syntax_tree_shows_every_column_that_duckdb_reads(sql: str) -> None:
     [
         "{}", "x + {} - 1", "t.{}", "{} hidden", "x {} hidden", "(x) {} hidden", "x {} {}",
         "extract({} FROM x)", "(SELECT {} hidden)", "(SELECT {} {})", "(SELECT hidden {})",
-        "(SELECT DISTINCT ON (x) {})", "(SELECT x {} BY hidden)", "(SELECT hidden {} x)",
-        "(SELECT {} without)", "x AT TIME ZONE {}",
+        "(SELECT DISTINCT ON (x) {})", "(SELECT x {} BY hidden)", "{} sets", "(SELECT hidden {} x)",
+        "x AT TIME ZONE {}",
         "sum(x) OVER (ORDER BY x {} hidden PRECEDING)", "(SELECT {} AND current row)",
         "sum(x) OVER (ORDER BY x ROWS BETWEEN 1 PRECEDING AND {} FOLLOWING)",
     ],
 )  # fmt: skip
-def test_keyword_in_a_dropped_argument_counts_as_a_column(argument: str) -> None:
-    """sqlglot drops the second argument of `last_day`."""
-    template = f"SELECT last_day(x, {argument}) FROM flights"
-    statements = [template.replace("{}", word) for word in sorted(KEYWORDS)]
-    assert [sql for sql in statements if unseen_reads(sql)] == []
+def test_every_column_would_be_an_omitted_operand(argument: str) -> None:
+    """The operands must be complete for a tree from which sqlglot has dropped every name."""
+    checked = 0
+    for word in sorted(KEYWORDS):
+        sql = f"SELECT {argument.replace('{}', word)}"
+        ((text,),) = ENGINE.execute("SELECT json_serialize_sql(?)", [sql]).fetchall()
+        if (engine := json.loads(text))["error"]:
+            continue
+        try:
+            source = Source(sql)
+        except AccelError:
+            continue
+        source._names.clear()
+        assert {*_reads(engine)} <= source._omitted(0).operands, sql
+        checked += 1
+    assert checked
 
 
 def test_implied_words_are_all_names_that_macros_take_from_their_callers() -> None:

@@ -178,6 +178,20 @@ def test_name_that_uppercases_to_keyword_is_rejected() -> None:
     assert is_accepted('SELECT x "aſc", É, größe FROM t')
 
 
+@pytest.mark.parametrize("name", ["\u0661", "\uff12\uff10", "\u0967e1", "1\u0661"])
+def test_digits_of_other_scripts_are_not_numbers(name: str) -> None:
+    assert not is_accepted(f"SELECT {name} FROM t")
+    assert is_accepted(f'SELECT "{name}", x{name} FROM t')
+
+
+@pytest.mark.parametrize("order", ["ORDER BY x, y)", ") WITHIN GROUP (ORDER BY x, y)"])
+@pytest.mark.parametrize("function", ["string_agg", "listagg", "group_concat"])
+def test_argument_that_sqlglot_drops_before_an_order_is_rejected(function: str, order: str) -> None:
+    assert is_accepted(f"SELECT {function}(y, ',' ORDER BY x, y) FROM t")
+    with pytest.raises(InvalidQuery, match="too many arguments"):
+        parse(f"SELECT {function}(y, ',', z {order} FROM t", CONTEXT.tenant, CONTEXT.quota)
+
+
 @pytest.mark.parametrize(
     "frame",
     ["BETWEEN 1 PRECEDING AND CURRENT ROW", "UNBOUNDED PRECEDING", "CURRENT ROW",
