@@ -161,12 +161,15 @@ class SpanParser(OperatorParser):
 
     def _check_arguments(self, call: exp.Expr) -> None:
         """Reject the surplus arguments that sqlglot has dropped from a call in `_OWN_RULES`."""
-        parts = call.walk(prune=lambda one: one is not call and one.meta_get(SPAN) is not None)
-        ends = dict(span for one in parts if one is not call and (span := one.meta_get(SPAN)))
-        for end in ends.values():
+        spans = [span for one in call.walk() if one is not call and (span := one.meta_get(SPAN))]
+        starts, last = {start for start, _ in spans}, 0
+        for _, end in sorted(spans, key=lambda span: (span[0], -span[1])):
+            if end <= last:
+                continue  # This node is inside an argument.
+            last = end
             at = bisect_left(self.spans, (end,))
             is_comma = at < self._index - 2 and self._tokens[at].token_type is TokenType.COMMA
-            if is_comma and self.spans[at + 1][0] not in ends:
+            if is_comma and self.spans[at + 1][0] not in starts:
                 self.raise_error(f"{called(call)} has too many arguments", self._tokens[at])
 
     def _parse_window(self, this: exp.Expr | None, alias: bool = False) -> exp.Expr | None:

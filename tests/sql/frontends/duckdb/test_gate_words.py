@@ -188,6 +188,7 @@ def test_digits_of_other_scripts_are_not_numbers(name: str) -> None:
 @pytest.mark.parametrize("function", ["string_agg", "listagg", "group_concat"])
 def test_argument_that_sqlglot_drops_before_an_order_is_rejected(function: str, order: str) -> None:
     assert is_accepted(f"SELECT {function}(y, ',' ORDER BY x, y) FROM t")
+    assert is_accepted("SELECT arg_max(x, y ORDER BY x, y), max(x, 2 ORDER BY y) FROM t")
     with pytest.raises(InvalidQuery, match="too many arguments"):
         parse(f"SELECT {function}(y, ',', z {order} FROM t", CONTEXT.tenant, CONTEXT.quota)
 
