@@ -205,7 +205,12 @@ def test_tile_that_exhausts_memory_fails_alone(
 
         # The gateway learns the page. A pause of the machine can split it, so this is repeated.
         expected = {"total", "version", *["large"] * is_shared}
-        assert any(show(end)[1] == expected for end in range(10, 20))
+        for end in range(10, 20):
+            results, shared = show(end)
+            assert not any(one.error for one in results.values())
+            if shared == expected:
+                break
+        assert shared == expected
         results, shared = show(20_000)
     assert not (is_shared and shared), "the shared scan did not fail"
     assert isinstance(results.pop("large").error, MemoryLimit)
