@@ -175,18 +175,19 @@ class Source(Tokens):
             node.meta_get(SPAN, (-1,))[0]: name for node in self.nodes if (name := called(node))
         }
         operands = {IMPLIED_WORDS[name] for name in calls.values() if name in IMPLIED_WORDS}
-        words, texts = {*operands}, ["", "", *[one.text.lower() for one in self.lexemes], ""]
-        has_distinct_on, phrase_end = ("distinct", "on") in pairwise(texts), 0
+        words, padded = {*operands}, ["", "", *[one.text.lower() for one in self.lexemes], ""]
+        has_distinct_on, phrase_end = ("distinct", "on") in pairwise(padded), 0
         for at, lexeme in enumerate(self.lexemes):
             if not (word := lexeme.word) or lexeme.start in known:
                 continue
             if calls.get(self.starts[at]) != word or not self._is_call(word, self.ends[at]):
                 words.add(word)
-            expansions -= (word, texts[at + 3]) == ("columns", "(")
-            if phrase := _PHRASE.match(" ".join(texts[at + 2 : at + 9])):
+            _, _, spelling, following = context = padded[at : at + 4]
+            expansions -= (word, following) == ("columns", "(")
+            if phrase := _PHRASE.match(" ".join(padded[at + 2 : at + 9])):
                 phrase_end = at + len(phrase[0].split())
-            if at >= phrase_end and _may_be_column(texts[at : at + 4], has_distinct_on):
-                operands.update([word, texts[at + 2]])  # In quotes, a keyword is certainly a name.
+            if at >= phrase_end and _may_be_column(context, has_distinct_on):
+                operands.update([word, spelling])  # In quotes, a keyword is certainly a name.
         return Omitted(frozenset(words), frozenset(operands | ({"*"} if expansions < 0 else set())))
 
     def _is_call(self, word: str, end: int) -> bool:
