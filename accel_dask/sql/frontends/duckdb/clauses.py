@@ -11,6 +11,7 @@ from sqlglot import exp
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.model.names import folded, quoted
 from accel_dask.sql.nodes import clauses_of, is_array_query
+from accel_dask.sql.tree import IS_PLUS, called
 
 MAX_PIVOT_COLUMNS: Final = 1000
 
@@ -109,8 +110,22 @@ def check_pivot(pivot: exp.Pivot) -> None:
                 "PIVOT requires an explicit list of the values that become columns. For "
                 "example, use PIVOT t ON year IN (2025, 2026) USING sum(x)."
             )
+        # DuckDB reads `ON x + 1 IN (2, 3)` as one condition, whose values it must look up.
+        if _is_operator(field.this):
+            raise UnsupportedQuery(
+                "An expression with an operator needs parentheses in PIVOT. For example, use "
+                "PIVOT t ON (year + 1) IN (2025, 2026) USING sum(x)."
+            )
     values = math.prod(len(field.expressions) for field in pivot.fields)
     check_pivot_width(values * max(len(pivot.expressions), 1))
+
+
+def _is_operator(node: exp.Expr) -> bool:
+    if called(node) or isinstance(node, exp.Dot):
+        return False
+    if isinstance(node, exp.Paren):
+        return IS_PLUS in node.meta
+    return isinstance(node, exp.Binary | exp.Unary | exp.AtTimeZone)
 
 
 def check_pivot_width(columns: int) -> None:

@@ -252,6 +252,14 @@ def test_duckdb_parses_accepted_statements_identically(seed: int) -> None:
     check(mangled(random.Random(seed)))
 
 
+@pytest.mark.parametrize(
+    "key", ["-x", "+x", "~x", "x + 1", "y || 'a'", "y COLLATE nocase", "x AT TIME ZONE 'UTC'"]
+)
+def test_pivot_key_with_an_operator_needs_parentheses(key: str) -> None:
+    assert not check(f"PIVOT flights ON {key} IN (1, 2) USING count(*)")
+    assert check(f"PIVOT flights ON ({key}) IN (1, 2) USING count(*)")
+
+
 @pytest.mark.parametrize("sql", SEEDS)
 def test_seed_statements_pass(sql: str) -> None:
     assert check(sql)
